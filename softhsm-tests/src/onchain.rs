@@ -162,7 +162,7 @@ impl Scene {
 }
 
 impl Held {
-    fn new(amount_sat: u64) -> Self {
+    pub fn new(amount_sat: u64) -> Self {
         let (preimage, hash) = secret();
         Self { preimage: PaymentPreimage(preimage), hash: PaymentHash(hash), amount_sat }
     }

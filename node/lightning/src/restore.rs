@@ -55,6 +55,8 @@ pub const OWNER_LOST: &str = "owner-lost";
 const COUNT: (&str, &str) = ("signer", "progress");
 const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
 const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
+/// The Unix time after which the lost commits were made.
+const LOST_SINCE: (&str, &str) = ("signer", "loss-since-s");
 /// The sequence of the newest payment when the loss was accepted.
 const LAST_ROW: (&str, &str) = ("signer", "loss-last-row");
 /// Exists once the signers' journal gets an entry for each payment.
@@ -255,6 +257,15 @@ impl Restore {
     /// Whether lost commits may have sent a payment that has no row, or have retried one whose row says "failed".
     pub fn may_lack_payments(&self) -> bool {
         self.may_be_behind() || self.kv.get(GAP.0, GAP.1).is_some()
+    }
+
+    pub fn note_lost_since(&self, since_s: u64) {
+        self.kv.put(LOST_SINCE.0, LOST_SINCE.1, since_s.to_be_bytes().to_vec());
+    }
+
+    /// Returns a Unix time that precedes the commits of the last loss.
+    pub fn lost_since_s(&self) -> u64 {
+        self.kv.get(LOST_SINCE.0, LOST_SINCE.1).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
     }
 
     pub fn note_last_row(&self, sequence: u64) {

@@ -8,6 +8,7 @@ use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    onchain::{Held, outpoint, output_of},
     rest::{Rest, number, until_state},
     secret,
 };
@@ -270,6 +271,67 @@ async fn p6_offers_and_internal_payments_are_restored_although_nobody_repeats_th
     // The internal payment has two rows, and is still the shop's.
     assert_eq!(Vec::from_iter(payments.iter().map(v1::Payment::status)), [Succeeded; 4]);
     assert_eq!(shop.open(&track(&own.invoice), Value::Null).await?.result().await?["status"], "SUCCEEDED");
+    Ok(())
+}
+
+/// The backup lacks even the channel, and one payment has no order, so the signers forget it with its HTLC.
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_lost_payment_that_its_payee_claims_on_chain_succeeds() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "50000sat"]);
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    scene.open_channel_to(alice, 2_000_000).await?;
+    let funding = outpoint(&scene.channel_with(alice).await?.funding_outpoint)?;
+    let ordered = scene.hold_ours(alice, 100_000).await?;
+    let unordered = Held::new(30_000);
+    let invoice = alice.hold_invoice(30_000_000, unordered.hash).await?;
+    let request = v1::PayInvoiceRequest { invoice, wait: Some(Default::default()), ..Default::default() };
+    scene.leader().await?.1.pay_invoice(request).await?;
+    let is_held = async || Ok(Probe::when(alice.holds(unordered.hash), (), String::new));
+    scene.wait_for("the payment to be held", PROMPT, is_held).await?;
+
+    scene.stop_replicas()?;
+    for held in [ordered, unordered] {
+        alice.claim(held.preimage, held.amount_sat * 1000).await?;
+    }
+    let channel = alice.channels().remove(0);
+    alice.close_channel(channel.user_channel_id, channel.counterparty_node_id, true).await?;
+    let commitment = scene.unconfirmed_spender("alice's commitment", funding).await?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    scene.mine(1).await?;
+    for held in [ordered, unordered] {
+        let is_claimed = async || {
+            scene.mine(1).await?;
+            let is_unspent = scene.bitcoind().is_unspent(output_of(&commitment, held.amount_sat)).await?;
+            Ok(Probe::when(!is_unspent, (), String::new))
+        };
+        scene.wait_for("alice's claim", PROMPT, is_claimed).await?;
+    }
+    scene.mine(7).await?;
+
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    scene.ok(&["database", "decide", "--rest", "--failed"]);
+    for held in [ordered, unordered] {
+        assert!(scene.fails(&["database", "decide", &held.hash.to_string(), "--failed"]).contains("payment"));
+    }
+    // The next leader searches without being asked.
+    scene.restart_replicas().await?;
+    let have_ended = async || {
+        let payments = scene.payments().await?;
+        let have_ended = payments.iter().all(|it| it.status() != v1::PaymentStatus::Pending);
+        Ok(Probe::when(have_ended, payments, String::new))
+    };
+    let payments = scene.wait_for("the payments to end", PROMPT, have_ended).await?;
+    for (held, fee_msat) in [(ordered, Some(0)), (unordered, None)] {
+        let payment = payments.iter().find(|it| it.payment_hash == held.hash.to_string()).unwrap();
+        assert_eq!((payment.status(), payment.fee_msat), (v1::PaymentStatus::Succeeded, fee_msat));
+        assert_eq!(payment.preimage, held.preimage.to_string());
+    }
     Ok(())
 }
 

@@ -164,6 +164,7 @@ async fn follow_quarantine(node: Arc<LightningNode>, events: Arc<Events>) {
 async fn finish_spending(node: Arc<LightningNode>) {
     tokio::join!(
         node.payments.sending.drive(),
+        node.payments.sending.follow_chain_claims(),
         node.gateways.release_lost_withdrawals(),
         node.payments.receiving.follow_lost_claims()
     );

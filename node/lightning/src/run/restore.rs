@@ -97,6 +97,7 @@ impl LightningNode {
     async fn read_journal(&self) -> Result<(), Error> {
         let oldest_s = self.payments.sending.accepted.oldest_s().unwrap_or(u64::MAX);
         let since_s = self.payments.receiving.expiry.through_s().min(oldest_s).saturating_sub(OVERLAP_S);
+        self.restore().note_lost_since(since_s);
         let mut tail = self.journal_tail(since_s, 0).await?;
         // If our clock was further ahead of the signers', that time comes after some lost payments.
         if let Some(commit) = self.restore().journal_through() {

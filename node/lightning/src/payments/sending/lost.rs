@@ -2,8 +2,8 @@
 //!
 //! Such a payment is pending in the old copy, or its [note](super::notes) has restored it. If the journal lacks that, it
 //! gets its row when a client repeats the request. In each case its record says `may_be_paid`, and the node never sends it.
-//! The node never shows its order either, because signers that have forgotten the order would then call it unpaid. If the
-//! signers cannot tell the outcome, an operator decides.
+//! The node never shows its order either, because signers that have forgotten the order would then call it unpaid. If
+//! neither the signers nor [the chain](super::claims) can tell the outcome, an operator decides.
 
 use std::time::{Duration, Instant};
 
@@ -21,7 +21,10 @@ use lightning::{
     offers::offer::Offer,
     types::payment::{PaymentHash, PaymentPreimage},
 };
-use tokio::task::{block_in_place, spawn_blocking};
+use tokio::{
+    task::{block_in_place, spawn_blocking},
+    time::sleep,
+};
 
 use super::{
     Sending,
@@ -32,6 +35,8 @@ use crate::commit::queue::CommitLock;
 
 /// How often to ask about a payment that the signers have not decided.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
+/// How often to look for new blocks while a lost payment is pending.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Sending {
     /// Whether lost commits may have paid what this new record asks for, although no note has restored a row.
@@ -57,6 +62,7 @@ impl Sending {
             tracing::warn!(payment_id = hex::encode(id), %error, "cannot ask the signers about a lost payment");
             OrderOutcome::default()
         });
+        let outcome = self.with_chain_claim(outcome);
         let advance = |locked: &CommitLock<'_>| {
             let Some(entry) = self.accepted.get(&id).filter(|entry| entry.record.may_be_paid) else { return };
             if let Some(preimage) = proof(&outcome)
@@ -95,10 +101,7 @@ impl Sending {
                 return Err(Error::misuse("preimage", "does not match the payment's hash"));
             }
         } else {
-            let outcome = self.final_outcome(id, &record).await?;
-            if matches!(outcome.state(), OrderState::InUse | OrderState::CarriedOut) && !is_short(&record, &outcome) {
-                return Err(Error::misuse("payment_id", "is paid or still in flight: wait until the node ends it"));
-            }
+            must_be_unpaid(&record, &self.searched_outcome(id, &record).await?)?;
         }
         let decide = |locked: &CommitLock<'_>| {
             self.calls.must_run()?;
@@ -113,14 +116,46 @@ impl Sending {
         self.calls.committed().await
     }
 
-    /// Fails the lost payments of which the signers know nothing.
+    /// Fails the lost payments of which the signers and the chain know nothing.
     pub(crate) async fn fail_unknown(&self) -> Result<(), Error> {
         for (id, record) in self.accepted.records() {
-            if record.may_be_paid && self.final_outcome(id, &record).await?.state() == OrderState::Unknown {
+            if record.may_be_paid && self.searched_outcome(id, &record).await?.state() == OrderState::Unknown {
                 self.decide_lost(id, None).await?;
             }
         }
         Ok(())
+    }
+
+    /// Searches the chain while a lost payment is pending. That can take minutes, so the driver does not. Runs until dropped.
+    pub(crate) async fn follow_chain_claims(&self) {
+        loop {
+            sleep(SEARCH_INTERVAL).await;
+            if self.restore.loss_accepted_ms().is_some()
+                && self.accepted.records().iter().any(|(_, record)| record.may_be_paid)
+                && let Err(error) = self.claims.search(self.restore.lost_since_s()).await
+            {
+                tracing::debug!(%error, "cannot search the chain for lost payments");
+            }
+        }
+    }
+
+    /// Returns the outcome once the chain is searched up to its tip. Call it before you declare a payment failed.
+    async fn searched_outcome(&self, id: [u8; 32], record: &Record) -> Result<OrderOutcome, Error> {
+        let outcome = self.final_outcome(id, record).await?;
+        self.claims.search(self.restore.lost_since_s()).await?;
+        Ok(self.with_chain_claim(outcome))
+    }
+
+    /// Lets a claim on chain decide an outcome that the signers cannot tell.
+    fn with_chain_claim(&self, outcome: OrderOutcome) -> OrderOutcome {
+        let Some(preimage) = self.claims.preimage(&outcome.payment_hash) else { return outcome };
+        let state = match outcome.state() {
+            OrderState::Uncertain if outcome.paid_msat > 0 => OrderState::CarriedOut,
+            // The signers report a payment in this way too while they have its preimage, but not its cost.
+            OrderState::Uncertain | OrderState::Unknown => OrderState::InUse,
+            OrderState::Unpaid | OrderState::InUse | OrderState::CarriedOut => return outcome,
+        };
+        OrderOutcome { state: state.into(), preimage: preimage.0.to_vec(), ..outcome }
     }
 
     /// `paid_msat` includes the fees.
@@ -225,6 +260,20 @@ impl Sending {
     }
 }
 
+fn must_be_unpaid(record: &Record, outcome: &OrderOutcome) -> Result<(), Error> {
+    let why = match outcome.state() {
+        OrderState::InUse | OrderState::CarriedOut if !is_short(record, outcome) => {
+            "is paid or still in flight: wait until the node ends it"
+        }
+        // The block with its claim may be pruned.
+        OrderState::Uncertain if outcome.paid_msat >= record.amount_msat.max(1) => {
+            "is paid, because the signers have seen its money leave: ask its payee for the preimage, and decide with that"
+        }
+        _ => return Ok(()),
+    };
+    Err(Error::misuse("payment_id", why))
+}
+
 /// Whether the lost payment was for a smaller invoice with the same hash.
 pub(super) fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
     matches!(record.stage, Stage::Unapproved { .. })
@@ -236,4 +285,19 @@ pub(super) fn is_short(record: &Record, outcome: &OrderOutcome) -> bool {
 fn proof(outcome: &OrderOutcome) -> Option<PaymentPreimage> {
     let preimage = PaymentPreimage(outcome.preimage[..].try_into().ok()?);
     matches!(outcome.state(), OrderState::CarriedOut | OrderState::InUse).then_some(preimage)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::budget::Budget, *};
+
+    #[test]
+    fn a_payment_whose_money_has_left_cannot_fail_for_lack_of_its_preimage() {
+        let budget = Budget { max_fee_msat: 0, timeout: Duration::ZERO };
+        let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, 5000, budget);
+        for (paid_msat, may_fail) in [(0, true), (4999, true), (5000, false)] {
+            let outcome = OrderOutcome { state: OrderState::Uncertain.into(), paid_msat, ..Default::default() };
+            assert_eq!(must_be_unpaid(&record, &outcome).is_ok(), may_fail, "{paid_msat}");
+        }
+    }
 }

@@ -5,6 +5,7 @@
 pub mod accepted;
 pub(super) mod begin;
 pub mod budget;
+pub(crate) mod claims;
 pub mod destination;
 mod drive;
 pub mod ended;
@@ -27,7 +28,7 @@ use std::sync::Arc;
 use bitcoin::Network;
 use holdfast_signer_client::RemoteKeys;
 
-use self::{accepted::Accepted, probe_results::ProbeResults};
+use self::{accepted::Accepted, claims::ChainClaims, probe_results::ProbeResults};
 use super::{forwarding::forwards::Forwards, imported::ImportedHashes, offer_gate::KnownOffers, receiving::Receiving};
 use crate::{
     calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
@@ -52,6 +53,7 @@ pub struct Sending {
     pub(crate) imported: ImportedHashes,
     pub(crate) offers: Arc<KnownOffers>,
     pub(crate) probe_results: Arc<ProbeResults>,
+    pub(crate) claims: ChainClaims,
     /// The payments that were asked for, and that are not accepted yet.
     pub(crate) beginning: Turns,
     pub accepted: Arc<Accepted>,

@@ -15,7 +15,9 @@ use crate::{
         imported::ImportedHashes,
         offers::Offers,
         receiving::{Receiving, arrivals::Arrivals, fresh_claims::FreshClaims},
-        sending::{Sending, accepted::Accepted, ended::EndedPayments, probe_results::ProbeResults},
+        sending::{
+            Sending, accepted::Accepted, claims::ChainClaims, ended::EndedPayments, probe_results::ProbeResults,
+        },
     },
     peers::dialer::Dialer,
     start::{error::StartError, shared::Shared, state::Core},
@@ -101,6 +103,7 @@ pub fn assemble(
         imported: imported.clone(),
         offers: memory.offers.clone(),
         probe_results,
+        claims: ChainClaims::new(core.shared.bitcoind.clone()),
         beginning: Default::default(),
         accepted,
         restore: restore.clone(),
