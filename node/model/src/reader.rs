@@ -38,6 +38,9 @@ pub trait Reader: Send + Sync {
     /// Whether an earlier node has made an invoice with this hash, or has sent a payment that has not failed.
     async fn is_imported(&self, hash: [u8; 32], direction: Direction) -> Result<bool, ReadError>;
 
+    /// Whether a gateway demands receipts, and this is the hash of an inbound payment that has not failed.
+    async fn needs_receipt(&self, hash: [u8; 32]) -> Result<bool, ReadError>;
+
     /// Up to `limit` payments that follow the one with sequence `before`, in the filter's order.
     async fn payments(
         &self,

@@ -23,6 +23,7 @@ mod tools;
 mod tracking;
 mod webhooks;
 mod whole_graph;
+mod wrapped;
 
 use std::{path::Path, process::Command};
 

@@ -97,6 +97,12 @@ impl Reader for Invoices {
         Ok(self.rows.lock().unwrap().get(&(payment_id, direction == Direction::Outbound)).cloned())
     }
 
+    /// The harness has no gateway that demands receipts.
+    async fn needs_receipt(&self, _: [u8; 32]) -> Result<bool, ReadError> {
+        *self.reads.lock().unwrap() += 1;
+        Ok(false)
+    }
+
     async fn is_imported(&self, _: [u8; 32], _: Direction) -> Result<bool, ReadError> {
         unserved()
     }

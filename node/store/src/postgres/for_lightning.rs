@@ -17,6 +17,10 @@ impl Reader for PgReader {
         PgReader::channel(self, id).await
     }
 
+    async fn needs_receipt(&self, hash: [u8; 32]) -> Result<bool, ReadError> {
+        PgReader::needs_receipt(self, hash).await
+    }
+
     async fn is_imported(&self, hash: [u8; 32], direction: Direction) -> Result<bool, ReadError> {
         PgReader::is_imported(self, hash, direction).await
     }

@@ -66,6 +66,12 @@ impl PgReader {
         Ok(!self.rows_typed("SELECT FROM holdfast.receipt_demand", &[], |_| Ok(())).await?.is_empty())
     }
 
+    pub async fn needs_receipt(&self, hash: [u8; 32]) -> Result<bool, ReadError> {
+        let sql = "SELECT FROM holdfast.payments WHERE payment_id = $1 AND direction = 'inbound' AND status <> 'failed'
+            AND EXISTS (SELECT FROM holdfast.receipt_demand WHERE singleton)";
+        Ok(!self.lookup(sql, &[&&hash[..]], |_| Ok(())).await?.is_empty())
+    }
+
     /// Returns the hashes of the payments that are not announced yet, oldest first.
     pub async fn awaited_receipts(&self) -> Result<Vec<[u8; 32]>, ReadError> {
         let sql = "SELECT payment_id FROM holdfast.awaited_receipts ORDER BY since";

@@ -265,6 +265,7 @@ impl Sending {
         let (row, queue) = (outgoing.row.clone(), self.calls.queue());
         match start {
             Start::Job { job, order } => {
+                self.must_not_pay_wrapped(&job).await?;
                 let mut record = outgoing.record(job, Stage::Unapproved { order: hex::encode(order) });
                 let spare_msat = record.budget.spare_msat(record.amount_msat);
                 let accept = |locked: &CommitLock<'_>| {

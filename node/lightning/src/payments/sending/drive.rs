@@ -32,6 +32,7 @@ use super::{
 use crate::{
     channels::close_limits::CloseLimits,
     commit::queue::CommitLock,
+    gateways::is_denial,
     payments::forwarding::forwards::YOUTH,
     quarantine::{Suspect, trail::blamed},
 };
@@ -81,7 +82,7 @@ impl Sending {
             let may_act = self.may_act() && !self.quarantine.holds(&suspect);
             let Some(entry) = self.accepted.get(&id).filter(|_| may_act) else { continue };
             if let Err(error) = blamed(suspect, self.advance_one(id, entry)).await {
-                return tracing::debug!(%error, "cannot continue the payments of the last leader yet");
+                return tracing::debug!(%error, "cannot continue the pending payments yet");
             }
         }
     }
@@ -98,7 +99,18 @@ impl Sending {
             self.advance_routed(id).await;
             return Ok(());
         }
+        // An offer's hash is known only now, and an invoice may have been created while the payment awaited approval.
+        let is_unchecked = match entry.record.stage {
+            Stage::Unapproved { .. } => true,
+            Stage::Approved => entry.record.hash(id) != Some(id),
+            Stage::Begun => false,
+        };
+        let checked = if is_unchecked { self.must_not_pay_wrapped(&entry.record.job).await } else { Ok(()) };
+        if checked.as_ref().is_err_and(|error| !is_denial(error)) {
+            return checked;
+        }
         let approval = match entry.record.probe.filter(|_| !entry.probes.is_empty()) {
+            _ if checked.is_err() => checked,
             Some(probe) => self.calls.approve(&[], Some(What::Probe(secret(&PaymentId(probe)).to_vec()))).await,
             None => match entry.next_spare_msat {
                 Some(spare_msat) => self.raise_grant(id, &entry.record, spare_msat).await,

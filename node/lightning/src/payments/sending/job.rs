@@ -75,6 +75,10 @@ impl Transfer {
         self.preimage.is_some()
     }
 
+    pub(super) fn pays_foreign_invoice(&self) -> bool {
+        !self.is_keysend() && !self.is_circle
+    }
+
     pub fn with_preimage(self, preimage: PaymentPreimage) -> Self {
         Self { preimage: Some(preimage.0), ..self }
     }

@@ -22,6 +22,7 @@ mod routed;
 mod routing;
 mod send_to_route;
 mod unused_orders;
+mod wrapped;
 
 use std::sync::Arc;
 

@@ -113,6 +113,8 @@ impl Sending {
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
         }
+        let is_circle = share.part.path.hops.last().is_some_and(|hop| hop.pubkey == self.manager.get_our_node_id());
+        let checked = if is_circle { Ok(()) } else { self.must_not_be_wrapped(id).await };
         let key = share.key.clone();
         let accept = |locked: &CommitLock<'_>| {
             let entry = match self.accepted.get(&id) {
@@ -120,7 +122,8 @@ impl Sending {
                 None if joins => return Err(Error::unavailable("the outcome of the payment's other parts")),
                 None => Entry::new(record),
             };
-            self.add_share(locked, outgoing, share, entry).inspect_err(|error| match (is_denial(error), joins) {
+            let added = checked.and_then(|()| self.add_share(locked, outgoing, share, entry));
+            added.inspect_err(|error| match (is_denial(error), joins) {
                 (true, true) => self.accepted.gateways.deny(Subject::Key(&key)),
                 (true, false) => self.turn_away(outgoing, error),
                 (false, _) => {}
