@@ -17,6 +17,7 @@ mod follow;
 mod fronts;
 mod heartbeat;
 mod imported;
+mod lost_owners;
 mod members;
 mod own_address;
 mod preimages;

@@ -208,8 +208,8 @@ impl Scoped<'_> {
         // Only a payment that the node has learned from the signers lacks these.
         let is_lost = found.create_time.is_none() || found.preimage.is_empty() && found.invoice.is_empty();
         if is_lost && found.status() == v1::PaymentStatus::Succeeded {
-            let why =
-                "the database has lost whose payment this is: look it up by its key, or with a token without a scope";
+            let why = "the database has lost whose payment this is: look it up by its key, or with a token without a \
+                 scope. An operator can give a deposit back to its scope with `holdfast database assign`";
             return Err(Status::unavailable(why));
         }
         if found.direction() != PaymentDirection::Outbound {

@@ -17,7 +17,7 @@ use holdfast_proto::{
 };
 use tokio::task::block_in_place;
 
-use super::{imported, receipts::Receipts};
+use super::{imported, lost_owners, receipts::Receipts};
 
 /// The leader's node, as the API calls it.
 pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts);
@@ -268,6 +268,14 @@ impl LeaderCalls for ApiCalls {
         _: v1::AcceptDatabaseLossRequest,
     ) -> Result<v1::AcceptDatabaseLossResponse, Error> {
         self.0.accept_database_loss().await
+    }
+
+    async fn assign_lost_deposits(
+        &self,
+        request: v1::AssignLostDepositsRequest,
+    ) -> Result<v1::AssignLostDepositsResponse, Error> {
+        self.recorded(Suspect::request(&request), lost_owners::assign(&self.0, &self.1.store, self.1.term, request))
+            .await
     }
 
     async fn decide_lost_payment(

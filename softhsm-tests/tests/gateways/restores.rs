@@ -3,13 +3,13 @@
 use std::{fs, time::Duration};
 
 use anyhow::Result;
-use bitcoin::Amount;
+use bitcoin::{Address, Amount};
 use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     onchain::{Held, outpoint, output_of},
-    rest::{Rest, number, until_state},
+    rest::{Rest, number, text, until_state},
     secret,
 };
 use serde_json::{Value, json};
@@ -332,6 +332,60 @@ async fn p6_a_lost_payment_that_its_payee_claims_on_chain_succeeds() -> Result<(
         assert_eq!((payment.status(), payment.fee_msat), (v1::PaymentStatus::Succeeded, fee_msat));
         assert_eq!(payment.preimage, held.preimage.to_string());
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_each_scope_hears_of_its_lost_deposits_once_they_are_assigned() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await?;
+    let older = scene.ok(&["address"]);
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
+    let mint = Rest::with_role(&gateway, "spend", &["--scope", "mint"])?;
+    let of_shop = shop.get("/v1/newaddress").await?["address"].take();
+    let of_mint = mint.get("/v1/newaddress?type=TAPROOT_PUBKEY").await?["address"].take();
+    let invoice = shop.ok("POST /holdfast/v1/invoices", json!({ "amount_msat": 5000 })).await?;
+    mint.ok("POST /v2/router/send", json!({ "payment_request": invoice["invoice"], "allow_self_payment": true }))
+        .await?;
+    let deposit = async |address: &Value, sat: u64| {
+        let address = text(address).parse::<Address<_>>()?.assume_checked();
+        scene.bitcoind().pay(&[(address, Amount::from_sat(sat))]).await?;
+        scene.mine(6).await
+    };
+    deposit(&of_shop, 30_000).await?;
+
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    scene.synced().await?;
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    // Both programs are past the events that the restore has written.
+    let route = "GET /holdfast/v1/events?topics=EVENT_TOPIC_PAYMENT&topics=EVENT_TOPIC_DEPOSIT";
+    let route = format!("{route}&after={}", events(&scene).await?.last().unwrap());
+    let mut shop_events = shop.open(&route, Value::Null).await?;
+    let mut mint_events = mint.open(&route, Value::Null).await?;
+    let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap();
+
+    let assign = |scope: &str, what: &[&str]| {
+        let assigned = scene.ok(&[&["database", "assign", "--scope", scope], what].concat());
+        [number(&assigned["address_count"]), number(&assigned["payment_count"])]
+    };
+    assert_eq!(assign("mint", &[text(&of_mint), text(&older["address"])]), [1, 0]);
+    // Each of the two indexes has an address of both types.
+    assert_eq!(assign("shop", &["--rest"]), [3, 1]);
+    assert_eq!(assign("mint", &["--rest"]), [0, 0]);
+
+    let heard = shop_events.data().await?;
+    assert_eq!((text(&heard["kind"]), &heard["deposit"]["address"]), ("EVENT_KIND_DEPOSIT_CONFIRMED", &of_shop));
+    assert_eq!(shop_events.data().await?["payment"]["payment_hash"], invoice["payment_hash"]);
+    let mut settled = shop.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
+    assert_eq!(number(&until_state(&mut settled, "SETTLED").await?["amt_paid_msat"]), 5000);
+    assert_eq!(shop.get(&format!("/v1/invoice/{}", text(&invoice["payment_hash"]))).await?["state"], "SETTLED");
+    deposit(&of_mint, 40_000).await?;
+    assert_eq!(mint_events.data().await?["deposit"]["address"], of_mint);
     Ok(())
 }
 

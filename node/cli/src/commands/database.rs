@@ -1,5 +1,6 @@
 //! `holdfast database`.
 
+use holdfast_input::value::pasted;
 use holdfast_ops::exit::Exit;
 use holdfast_proto::node::v1;
 use serde_json::json;
@@ -9,6 +10,7 @@ use crate::{
     confirm,
     failure::Failure,
     output::Output,
+    shown,
     values::Hex32,
 };
 
@@ -19,6 +21,18 @@ pub enum Command {
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
+    },
+    /// Give a scope back the addresses and deposits that are newer than the backup; this cannot be undone
+    Assign {
+        /// The scope of the program that has created them
+        #[arg(long, value_name = "NAME")]
+        scope: String,
+        /// Its addresses and payment hashes; those that have not lost their scope are skipped
+        #[arg(value_name = "ADDRESS_OR_HASH", required_unless_present = "rest")]
+        references: Vec<String>,
+        /// Instead of a list: all that have lost their scope, and have no new one yet
+        #[arg(long, conflicts_with = "references")]
+        rest: bool,
     },
     /// End a pending payment whose outcome the database has lost, and the signers cannot tell
     Decide {
@@ -41,6 +55,17 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::AcceptLoss { yes } => Self::accept_loss(cluster, yes).await,
+            Self::Assign { scope, references, rest } => {
+                let references = references.iter().map(|text| pasted(text).to_owned()).collect();
+                let request = v1::AssignLostDepositsRequest { scope, references, rest };
+                let call = async |mut c: Client| c.assign_lost_deposits(request.clone()).await;
+                let assigned = cluster.on_leader(Call::Patient(None), call).await?;
+                let text = format!(
+                    "addresses assigned: {}\nLightning deposits assigned: {}",
+                    assigned.address_count, assigned.payment_count
+                );
+                Ok(Output::ok(shown::json(&assigned), text))
+            }
             Self::Decide { payment_id, rest, preimage, failed } => {
                 let payment_id = payment_id.map(|id| id.0).unwrap_or_default();
                 let preimage = preimage.map(|preimage| preimage.0).unwrap_or_default();
@@ -72,6 +97,7 @@ impl Command {
         let text = match was_behind {
             true => {
                 "the node takes requests again; `holdfast channel list` shows which channels close\n\
+                 if your tokens have scopes, give them back their deposits with `holdfast database assign`\n\
                  once your programs have repeated their open requests, run `holdfast database decide --rest --failed`"
             }
             false => "the database is not behind the signers; nothing has changed",

@@ -16,9 +16,9 @@ use crate::{
     calls::waiting::Withdrawal,
     commit::queue::CommitLock,
     gateways::{Spending, Subject},
-    onchain::labels::skip_lost_addresses,
+    onchain::labels::{self, Kind, skip_lost_addresses},
     payments::sending::notes::Notes,
-    restore::Restore,
+    restore::{OWNER_LOST, Restore},
 };
 
 /// The journal's times come from the signers' clocks, so the node reads it from this much earlier. That repeats nothing.
@@ -91,6 +91,13 @@ impl LightningNode {
         // New payments have been held back until just now.
         self.payments.sending.fail_unknown().await?;
         self.calls.committed().await
+    }
+
+    /// Returns the addresses that lost commits may have given out.
+    pub fn lost_addresses(&self) -> Vec<String> {
+        let all = labels::all(&*self.onchain.kv).into_iter();
+        let lost = all.filter(|(kind, _, label)| *kind == Kind::Address && label == OWNER_LOST);
+        lost.map(|(_, address, _)| address).collect()
     }
 
     /// Writes the rows of the payments in the signers' journal, sent and received. It is safe to repeat.

@@ -55,6 +55,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (31, "awaited_receipts", include_str!("../../migrations/0031_awaited_receipts.sql")),
     (32, "late_imports", include_str!("../../migrations/0032_late_imports.sql")),
     (33, "indexes_for_lists", include_str!("../../migrations/0033_indexes_for_lists.sql")),
+    (34, "lost_owners", include_str!("../../migrations/0034_lost_owners.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

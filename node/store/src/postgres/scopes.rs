@@ -1,7 +1,10 @@
 //! Finds what belongs to a scope, by the idempotency keys under which it was created.
 
-use holdfast_model::{Direction, ReadError};
-use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
+use holdfast_model::{Direction, ReadError, to_bigint};
+use holdfast_proto::{
+    node::v1::{AssignLostDepositsResponse, OwnedKind},
+    scope::Scope,
+};
 use tokio_postgres::Row;
 
 use super::read::{PgReader, array};
@@ -25,6 +28,32 @@ impl PgReader {
         };
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id[..]).collect();
         self.rows(&sql, &[&ids], |row: &Row| array(row.try_get(0)?)).await
+    }
+
+    /// Returns the hashes of the inbound payments whose invoice or offer is lost. The former have this label.
+    pub async fn payments_of_lost_owners(&self, label: &str) -> Result<Vec<[u8; 32]>, ReadError> {
+        let sql = "SELECT payment_id FROM holdfast.payments
+            WHERE direction = 'inbound' AND (label = $1 OR kind = 'offer' AND offer IS NULL) ORDER BY sequence";
+        self.rows(sql, &[&label], |row: &Row| array(row.try_get(0)?)).await
+    }
+
+    /// Gives the scope those of these addresses and inbound payments that have none, and reports their deposits again.
+    /// Returns `None`, and changes nothing, if `term` is not the newest.
+    pub async fn assign(
+        &self,
+        term: u64,
+        scope: &Scope,
+        addresses: &[String],
+        hashes: &[[u8; 32]],
+    ) -> Result<Option<AssignLostDepositsResponse>, ReadError> {
+        let term = to_bigint("term", term).map_err(ReadError::Broken)?;
+        let [of_address, of_invoice] = [OwnedKind::Address, OwnedKind::Invoice].map(|kind| scope.prefix(kind));
+        let hashes: Vec<&[u8]> = hashes.iter().map(|hash| &hash[..]).collect();
+        let sql = "SELECT address_count, payment_count FROM holdfast.assign_lost_deposits($1, $2, $3, $4, $5)";
+        let counts = |row: &Row| {
+            Ok(AssignLostDepositsResponse { address_count: row.try_get(0)?, payment_count: row.try_get(1)? })
+        };
+        Ok(self.write(sql, &[&term, &of_address, &addresses, &of_invoice, &hashes], counts).await?.pop())
     }
 }
 
