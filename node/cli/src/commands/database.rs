@@ -9,6 +9,7 @@ use crate::{
     cluster::{Call, Client, Cluster},
     confirm,
     failure::Failure,
+    names::PaymentName,
     output::Output,
     shown,
     values::Hex32,
@@ -38,7 +39,7 @@ pub enum Command {
     Decide {
         /// The payment's id
         #[arg(required_unless_present = "rest")]
-        payment_id: Option<Hex32>,
+        payment_id: Option<PaymentName>,
         /// Instead of one payment: every request that neither the database nor the signers know
         #[arg(long, conflicts_with_all = ["payment_id", "preimage"])]
         rest: bool,
@@ -67,7 +68,10 @@ impl Command {
                 Ok(Output::ok(shown::json(&assigned), text))
             }
             Self::Decide { payment_id, rest, preimage, failed } => {
-                let payment_id = payment_id.map(|id| id.0).unwrap_or_default();
+                let payment_id = match payment_id {
+                    Some(name) => name.whole(cluster).await?,
+                    None => String::new(),
+                };
                 let preimage = preimage.map(|preimage| preimage.0).unwrap_or_default();
                 let request = v1::DecideLostPaymentRequest { payment_id, preimage, failed, rest };
                 let call = async |mut c: Client| c.decide_lost_payment(request.clone()).await;

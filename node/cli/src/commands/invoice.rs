@@ -43,7 +43,7 @@ pub enum Command {
     Settle {
         /// The invoice's payment hash; not needed with --preimage
         #[arg(required_unless_present = "preimage")]
-        payment_hash: Option<Hex32>,
+        payment_hash: Option<PaymentName>,
         /// The preimage, needed if the invoice was created with --hash; `-` reads it from standard input
         #[arg(long, value_name = "HEX")]
         preimage: Option<String>,
@@ -126,7 +126,10 @@ impl Command {
             }
             Self::Settle { payment_hash, preimage } => {
                 let request = v1::SettleInvoiceRequest {
-                    payment_hash: payment_hash.map(|hash| hash.0).unwrap_or_default(),
+                    payment_hash: match payment_hash {
+                        Some(name) => name.whole(cluster).await?,
+                        None => String::new(),
+                    },
                     preimage: preimage.map(read_preimage).transpose()?.unwrap_or_default(),
                 };
                 let call = async |mut c: Client| c.settle_invoice(request.clone()).await;

@@ -37,7 +37,8 @@ async fn each_command_sends_the_id_that_a_name_stands_for() {
     check(&commands, &["121x1x2"], &id).await;
     let commands = ["peer disconnect", "peer block", "graph show --node", "pay -y lnbcrt1x --last-node"];
     check(&commands, &[&NODE[..16], &format!("{NODE}@host:9735")], NODE).await;
-    check(&["payment show", "invoice show", "invoice cancel"], &["cdcdcdcdcdcdcdcd…"], &payment_id).await;
+    let commands = ["payment show", "invoice show", "invoice cancel", "invoice settle", "database decide --failed"];
+    check(&commands, &["cdcdcdcdcdcdcdcd…"], &payment_id).await;
 }
 
 #[tokio::test]
