@@ -1,7 +1,5 @@
 //! One customer pays another through a service that wraps the invoice: it shows a hold invoice with the same hash.
 
-use std::fs;
-
 use anyhow::Result;
 use bitcoin::Amount;
 use holdfast_local::{Deployment, Probe};
@@ -25,8 +23,6 @@ async fn a_wrapped_invoice_of_our_own_is_refused_only_with_receipts() -> Result<
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_to(service, 2_000_000).await?;
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "50000sat"]);
-    let gateway = scene.start_gateway("gateway", "").await?;
-    let rest = Rest::with_role(&gateway, "spend", &[])?;
     let wrap = async || {
         let original = scene.invoice(AMOUNT_MSAT, "a deposit").await?.invoice;
         let wrapped = service.hold_invoice(AMOUNT_MSAT, hash(&original)).await?;
@@ -40,10 +36,8 @@ async fn a_wrapped_invoice_of_our_own_is_refused_only_with_receipts() -> Result<
     service.fail(hash(&wrapped)).await?;
     scene.in_flight(0).await?;
 
-    gateway.stop()?;
-    let plain = fs::read_to_string(gateway.configuration())?;
-    fs::write(gateway.configuration(), format!("receipts = true\n{plain}"))?;
-    gateway.start().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "spend", &[])?;
     let is_demanded = async || {
         let rows = scene.postgres().client().await?.query("SELECT FROM holdfast.receipt_demand", &[]).await?;
         Ok(Probe::when(!rows.is_empty(), (), String::new))
