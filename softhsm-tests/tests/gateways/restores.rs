@@ -9,7 +9,7 @@ use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     onchain::{Held, outpoint, output_of},
-    rest::{Rest, number, text, until_state},
+    rest::{Lines, Rest, number, text, until_state},
     secret,
 };
 use serde_json::{Value, json};
@@ -378,15 +378,25 @@ async fn p6_each_scope_hears_of_its_lost_deposits_once_they_are_assigned() -> Re
     assert_eq!(assign("shop", &["--rest"]), [3, 1]);
     assert_eq!(assign("mint", &["--rest"]), [0, 0]);
 
-    let heard = shop_events.data().await?;
+    let heard = next_event(&mut shop_events).await?;
     assert_eq!((text(&heard["kind"]), &heard["deposit"]["address"]), ("EVENT_KIND_DEPOSIT_CONFIRMED", &of_shop));
-    assert_eq!(shop_events.data().await?["payment"]["payment_hash"], invoice["payment_hash"]);
+    assert_eq!(next_event(&mut shop_events).await?["payment"]["payment_hash"], invoice["payment_hash"]);
     let mut settled = shop.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
     assert_eq!(number(&until_state(&mut settled, "SETTLED").await?["amt_paid_msat"]), 5000);
     assert_eq!(shop.get(&format!("/v1/invoice/{}", text(&invoice["payment_hash"]))).await?["state"], "SETTLED");
     deposit(&of_mint, 40_000).await?;
-    assert_eq!(mint_events.data().await?["deposit"]["address"], of_mint);
+    assert_eq!(next_event(&mut mint_events).await?["deposit"]["address"], of_mint);
     Ok(())
+}
+
+/// Skips the messages that only move the cursor.
+async fn next_event(stream: &mut Lines) -> Result<Value> {
+    loop {
+        let event = stream.data().await?["event"].take();
+        if !event.is_null() {
+            return Ok(event);
+        }
+    }
 }
 
 /// Pays a new invoice of ours, and returns it with its indexes.
