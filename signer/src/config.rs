@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 pub use crate::custody::{AwsKmsCustody, AwsSecretsManagerCustody, CustodyConfig, FileCustody, Pkcs11Custody};
 use crate::{
     bitcoind::BitcoindConfig,
+    custody,
     guard::GuardConfig,
     harden::{Allowed, ConfineError, ConfinementConfig, enclosing},
     rules::{
@@ -151,7 +152,7 @@ impl SignerConfig {
     fn allowed_to_open(&self) -> Result<Allowed, ConfineError> {
         let mut allowed = Allowed::new(&self.confinement)?;
         allowed.write.insert(self.data_dir.clone());
-        self.custody.allow(&mut allowed);
+        custody::allow(&self.custody, &mut allowed);
         self.guard.allow(&mut allowed);
         Ok(allowed)
     }

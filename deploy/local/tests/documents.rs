@@ -123,6 +123,7 @@ fn quoted_messages_are_in_the_code() {
         "signer/rules",
         "proto",
         "proto/bitcoind",
+        "proto/custody",
         "proto/input",
         "proto/postgres",
     ];

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{aws::pinned::PinnedVersion, config::CustodyConfig};
+use super::{CustodyConfig, aws::pinned::PinnedVersion};
 use crate::seed::summary::Fact;
 
 /// The configured backend.

@@ -3,11 +3,11 @@
 //! This protects the seed on a stolen disk or backup. It does not protect it from an attacker on the running machine,
 //! who can read the passphrase as well.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use argon2::{Algorithm, Argon2, Block, Params, Version};
 use bitcoin::{Network, secp256k1::PublicKey};
-use serde::Deserialize;
+use holdfast_custody_config::FileCustody;
 use zeroize::Zeroizing;
 
 use super::{backend::Custody, seed_only::SeedOnly};
@@ -30,14 +30,6 @@ const LANES: u32 = 4;
 const MAX_MEMORY_KIB: u32 = 4 * MEMORY_KIB;
 const MAX_PASSES: u32 = 16;
 const MAX_LANES: u32 = 16;
-
-/// `[custody.file]`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct FileCustody {
-    pub path: PathBuf,
-    pub passphrase_file: PathBuf,
-}
 
 /// Encrypts a fresh seed. Fails if the file exists.
 pub fn init(config: &FileCustody, network: Network) -> Result<SeedOnly, CustodyError> {

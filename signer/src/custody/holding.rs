@@ -8,13 +8,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use holdfast_custody_config::aws::KeyArn;
 use subtle::ConstantTimeEq;
 
-use super::{
-    aws::{key::KeyArn, pinned::PinnedVersion},
-    config::CustodyConfig,
-    describe,
-};
+use super::{CustodyConfig, aws::pinned::PinnedVersion, describe};
 use crate::{
     error::CustodyError,
     private_file,

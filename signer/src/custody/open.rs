@@ -10,14 +10,15 @@ use super::aws::{
     secrets_manager::{self, Missing},
 };
 use super::{
-    aws::pinned::PinnedVersion,
+    CustodyConfig,
+    aws::{allow_start, pinned::PinnedVersion},
     backend::{Custody, IdentityPlace},
-    config::CustodyConfig,
     file,
-    pkcs11::{Pkcs11Backend, TokenLock},
+    pkcs11::{self, Pkcs11Backend, TokenLock},
 };
 use crate::{
     error::CustodyError,
+    harden::Allowed,
     keys::{NodeIdentity, Seed, SeedIdentity},
 };
 
@@ -41,6 +42,19 @@ pub fn open(
         #[cfg(not(feature = "aws"))]
         _ => return Err(super::aws::left_out()),
     })
+}
+
+/// Adds what a confined process needs to open the keys.
+pub fn allow(config: &CustodyConfig, allowed: &mut Allowed) {
+    match config {
+        CustodyConfig::File(file) => {
+            allowed.read_replaceable(&file.path);
+            allowed.read_replaceable(&file.passphrase_file);
+        }
+        CustodyConfig::Pkcs11(token) => pkcs11::allow(token, allowed),
+        CustodyConfig::AwsKms(kms) => allow_start(allowed, &kms.access()),
+        CustodyConfig::AwsSecretsManager(secret) => allow_start(allowed, &secret.access()),
+    }
 }
 
 /// Like [`open`], for keys that were just created. Waits for a backend that shows them only after a while.

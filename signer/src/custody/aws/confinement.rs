@@ -2,7 +2,8 @@
 
 use std::{env, path::PathBuf};
 
-use super::config::AwsAccess;
+use holdfast_custody_config::aws::AwsAccess;
+
 use crate::harden::Allowed;
 
 /// HTTPS, and HTTP for the credentials of instances and containers, on link-local addresses.

@@ -11,14 +11,12 @@ use std::{
 
 use aws_sdk_kms::primitives::Blob;
 use bitcoin::{Network, secp256k1::PublicKey};
+use holdfast_custody_config::aws::{AccountId, AwsKmsCustody, KeyArn, KeyName};
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
 
 use super::{
-    account::AccountId,
-    config::AwsKmsCustody,
     error,
-    key::{KeyArn, KeyName},
     session::{self, Session},
 };
 use crate::{
@@ -116,7 +114,7 @@ async fn generate(
     let open = data_key(key.as_str(), made.plaintext.take())?;
     let answer = |what: &str| error::incomplete(key.as_str(), what);
     let arn = made.key_id.take().ok_or_else(|| answer("its ARN"))?;
-    account.check(&arn)?;
+    account.check(&arn).map_err(CustodyError::Wrong)?;
     let sealed = made.ciphertext_blob.take().ok_or_else(|| answer("an encrypted data key"))?.into_inner();
     // From now on, use this key, even if an alias moves to another one.
     let key: KeyArn = arn.parse().map_err(CustodyError::Wrong)?;

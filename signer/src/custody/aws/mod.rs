@@ -3,21 +3,17 @@
 //! - [`kms`]: a file that a key of KMS decrypts; [`secrets_manager`]: a secret of Secrets Manager;
 //! - [`session`]: region, credentials, retries and the deadline of a start; [`error`]: turns failed calls into errors
 //!   that say what to do; [`environment`]: variables that the SDK lacks;
-//! - [`config`]: the configuration; [`key`]: names of keys and secrets; [`account`]: which account may receive a seed;
 //! - [`value`]: the formats of a secret; [`pinned`]: which version of it is in use;
 //! - [`confinement`]: the files and ports that a confined signer needs for this.
 
 // Without the SDK, only the configuration is read.
 #![cfg_attr(not(feature = "aws"), allow(dead_code))]
 
-mod account;
-mod config;
 mod confinement;
 #[cfg(feature = "aws")]
 mod environment;
 #[cfg(feature = "aws")]
 mod error;
-pub(super) mod key;
 #[cfg(feature = "aws")]
 pub(super) mod kms;
 pub(super) mod pinned;
@@ -28,7 +24,6 @@ mod session;
 #[cfg(feature = "aws")]
 mod value;
 
-pub use self::config::{AwsKmsCustody, AwsSecretsManagerCustody};
 pub(super) use self::confinement::allow_start;
 
 #[cfg(not(feature = "aws"))]

@@ -13,14 +13,12 @@ use aws_sdk_secretsmanager::{
     error::ProvideErrorMetadata, operation::describe_secret::DescribeSecretOutput, primitives::Blob,
 };
 use bitcoin::{Network, secp256k1::PublicKey};
+use holdfast_custody_config::aws::{AccountId, AwsSecretsManagerCustody, KeyArn, KeyName, SecretName};
 use tracing::{info, instrument::WithSubscriber, subscriber::NoSubscriber};
 use zeroize::Zeroizing;
 
 use super::{
-    account::AccountId,
-    config::AwsSecretsManagerCustody,
     error,
-    key::{KeyArn, KeyName, SecretName},
     pinned::PinnedVersion,
     session::{self, Session},
     value::Value,
@@ -257,7 +255,9 @@ async fn describe(
         Err(e) if is_not_found(&e) && secret.region().is_none() => return Ok(None),
         Err(e) => return Err(error::secrets_manager("DescribeSecret", name, e)),
     };
-    account.check(described.arn.as_deref().ok_or_else(|| error::incomplete(name, "its ARN"))?)?;
+    account
+        .check(described.arn.as_deref().ok_or_else(|| error::incomplete(name, "its ARN"))?)
+        .map_err(CustodyError::Wrong)?;
     if described.deleted_date.is_some() {
         return Err(CustodyError::Unavailable(format!(
             "secret {name} is marked for deletion: restore it (aws secretsmanager restore-secret --secret-id {name}), \
@@ -280,7 +280,7 @@ async fn put(
     document: &str,
 ) -> Result<String, CustodyError> {
     let arn = arn.ok_or_else(|| error::incomplete(name, "its ARN"))?;
-    account.check(&arn)?;
+    account.check(&arn).map_err(CustodyError::Wrong)?;
     let request = session.secrets_manager().put_secret_value().secret_id(arn).secret_string(document);
     // The SDK's own traces contain the bodies of requests.
     let put = Missing::Awaited.call(|| request.clone().send()).with_subscriber(NoSubscriber::new()).await;

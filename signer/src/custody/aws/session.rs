@@ -27,13 +27,12 @@ use aws_sdk_kms::{
     },
     error::BoxError,
 };
+use holdfast_custody_config::aws::{AwsAccess, region_of};
 use tokio::{runtime, time};
 
 use super::{
-    config::AwsAccess,
     environment,
     error::{check_endpoint, one_line},
-    key::region_of,
 };
 use crate::error::CustodyError;
 

@@ -9,7 +9,7 @@ use cryptoki::{
 };
 
 use super::{
-    config::Pkcs11Custody,
+    Pkcs11Custody,
     ecdh::fresh_key,
     error::CallError,
     login::{Pin, find_token},

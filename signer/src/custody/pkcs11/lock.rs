@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::config::softhsm_tokens;
+use super::confinement::softhsm_tokens;
 use crate::error::CustodyError;
 
 const LONGEST_WAIT: Duration = Duration::from_secs(5);

@@ -17,8 +17,8 @@ use cryptoki::{
 };
 
 use super::{
+    TokenUri,
     error::{CallError, name},
-    uri::TokenUri,
 };
 use crate::{
     harden::stop::{self, Delay},

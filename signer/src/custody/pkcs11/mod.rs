@@ -1,6 +1,6 @@
 //! Keys in a PKCS#11 token. The token creates the node key, which never leaves it, and encrypts the seed.
 //!
-//! - [`config`]: the configuration; [`uri`]: the token's address; [`login`]: finding it and logging in;
+//! - [`confinement`]: the files that it needs; [`login`]: finding the token and logging in;
 //! - [`module`]: the library; [`worker`]: the threads that own the sessions and reconnect; [`queue`]: the calls that
 //!   wait for them; [`lock`]: taking turns with other processes;
 //! - [`probe`]: the token's capabilities; [`objects`]: its keys; [`provision`]: creating them;
@@ -9,7 +9,7 @@
 
 mod adopt;
 mod batch;
-mod config;
+mod confinement;
 mod ecdh;
 mod error;
 mod identity;
@@ -24,7 +24,6 @@ mod provision;
 mod queue;
 mod seal;
 pub(super) mod throwaway;
-mod uri;
 mod worker;
 
 use std::{
@@ -36,8 +35,10 @@ use std::{
 
 use bitcoin::{Network, secp256k1::PublicKey};
 use cryptoki::slot::Limit;
+use holdfast_custody_config::{Pkcs11Custody, pkcs11::TokenUri};
 
-pub use self::{config::Pkcs11Custody, lock::TokenLock};
+pub(super) use self::confinement::allow;
+pub use self::lock::TokenLock;
 use self::{
     ecdh::Pace,
     error::CallError,

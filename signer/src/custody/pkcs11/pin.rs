@@ -5,7 +5,7 @@ use std::{path::Path, time::Instant};
 use cryptoki::types::AuthPin;
 
 use super::{
-    config::Pkcs11Custody,
+    Pkcs11Custody,
     error::CallError,
     login::{Pin, find_token},
     module::Module,

@@ -14,7 +14,7 @@ use cryptoki::{
 };
 
 use super::{
-    config::Pkcs11Custody,
+    Pkcs11Custody,
     ecdh::{self, fresh_key},
     error::{CallError, name},
     identity,

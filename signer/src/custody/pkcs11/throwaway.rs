@@ -7,8 +7,7 @@ use cryptoki::{
 };
 
 use super::{
-    INIT_TIMEOUT,
-    config::Pkcs11Custody,
+    INIT_TIMEOUT, Pkcs11Custody,
     error::CallError,
     login::{Pin, find_token},
     module::Module,

@@ -20,12 +20,12 @@ use cryptoki::{object::ObjectHandle, session::Session};
 use tracing::{info, warn};
 
 use super::{
+    TokenUri,
     error::{CallError, Cure},
     login::{Pin, find_token},
     module::{Entered, Module},
     objects::Keys,
     queue::{Job, Membership, Outcome, Queue},
-    uri::TokenUri,
 };
 use crate::{error::CustodyError, seed::sealed::TokenKeys};
 

@@ -1,15 +1,20 @@
 //! `[custody]` of the signer's configuration: the name of a backend, and that backend's table.
+//!
+//! `holdfast init` uses this parser too, so that it refuses a mistake before any machine is installed. This crate does no
+//! IO, and uses no other crate of Holdfast.
+
+pub mod aws;
+pub mod pkcs11;
+mod timeout;
 
 use std::path::PathBuf;
 
 use serde::Deserialize;
 
-use super::{
-    aws::{self, AwsKmsCustody, AwsSecretsManagerCustody},
-    file::FileCustody,
+pub use self::{
+    aws::{AwsKmsCustody, AwsSecretsManagerCustody},
     pkcs11::Pkcs11Custody,
 };
-use crate::harden::Allowed;
 
 /// The configured backend.
 #[derive(Clone, Debug, Deserialize)]
@@ -32,19 +37,6 @@ impl CustodyConfig {
         account.map(drop).map_err(|why| format!("[custody.{name}] {why}"))
     }
 
-    /// Adds what a confined process needs to open the keys.
-    pub fn allow(&self, allowed: &mut Allowed) {
-        match self {
-            Self::File(file) => {
-                allowed.read_replaceable(&file.path);
-                allowed.read_replaceable(&file.passphrase_file);
-            }
-            Self::Pkcs11(token) => token.allow(allowed),
-            Self::AwsKms(kms) => aws::allow_start(allowed, &kms.access()),
-            Self::AwsSecretsManager(secret) => aws::allow_start(allowed, &secret.access()),
-        }
-    }
-
     pub fn paths_mut(&mut self) -> Vec<&mut PathBuf> {
         match self {
             Self::File(file) => vec![&mut file.path, &mut file.passphrase_file],
@@ -52,6 +44,14 @@ impl CustodyConfig {
             Self::AwsKms(_) | Self::AwsSecretsManager(_) => vec![],
         }
     }
+}
+
+/// `[custody.file]`.
+#[derive(Clone, Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FileCustody {
+    pub path: PathBuf,
+    pub passphrase_file: PathBuf,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

@@ -6,8 +6,6 @@
 
 use serde::Deserialize;
 
-use crate::error::CustodyError;
-
 /// An AWS account: twelve digits.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
@@ -34,14 +32,14 @@ impl AccountId {
     }
 
     /// Refuses the `arn` in an answer of AWS if it belongs to another account.
-    pub fn check(&self, arn: &str) -> Result<(), CustodyError> {
+    pub fn check(&self, arn: &str) -> Result<(), String> {
         match account_of(arn) == Some(&self.0) {
             true => Ok(()),
-            false => Err(CustodyError::Wrong(format!(
+            false => Err(format!(
                 "AWS answered with {arn}, which is not in account {}: the credentials belong to another account, which \
                  did not get the seed",
                 self.0
-            ))),
+            )),
         }
     }
 }

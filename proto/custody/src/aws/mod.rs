@@ -1,14 +1,17 @@
 //! `[custody.aws-kms]` and `[custody.aws-secretsmanager]`.
 
+mod account;
+mod key;
+
 use std::time::Duration;
 
 use serde::{Deserialize, Deserializer, de::Error};
 
-use super::{
+pub use self::{
     account::AccountId,
-    key::{KeyName, SecretName},
+    key::{KeyArn, KeyName, SecretName, region_of},
 };
-use crate::custody::timeout::milliseconds;
+use crate::timeout::milliseconds;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
