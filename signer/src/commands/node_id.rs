@@ -20,7 +20,8 @@ pub fn read(data_dir: &Path) -> Result<PublicKey, Failure> {
     let path = path(data_dir);
     let text = file::text(&path, file::CONFIGURATION).map_err(|e| match e.kind() {
         io::ErrorKind::NotFound => {
-            let why = "no node id is recorded: run `holdfast-signer init` first, or restore this file";
+            let why = "no node id is recorded. If another signer has the node's keys, run `holdfast-signer join`. \
+                       For a new node, run `holdfast-signer init` first. Otherwise, restore this file";
             Failure::new(Exit::NoInput, format!("{}: {why}", path.display()))
         }
         _ => Failure::new(Exit::NoInput, format!("{}: {e}", path.display())),

@@ -22,6 +22,7 @@ use super::{
     disk::{cannot_read, checksum, entries, put, read, read_optional, remove},
     keys::one_or_many,
     settings::visit_files,
+    steps::{DATABASE_PACKAGE, Step},
 };
 use crate::failure::Failure;
 
@@ -30,20 +31,6 @@ const INSTALL: &str = include_str!("install.sh");
 const PARTS: [(&str, &str); 2] =
     [("install/files.sh", include_str!("install/files.sh")), ("install/signer.sh", include_str!("install/signer.sh"))];
 const PROGRAMS: [&str; 7] = ["signer", "node", "front", "gateway", "monitor", "cli", "postgres"];
-
-/// What to do on one machine.
-pub struct Step {
-    pub host: String,
-    packages: Vec<&'static str>,
-}
-
-impl Step {
-    pub fn commands(&self) -> Vec<String> {
-        let packages: Vec<_> = self.packages.iter().map(|name| format!("./{name}_*.deb")).collect();
-        let sudo = if self.host.starts_with("operator-") { "" } else { "sudo " };
-        vec![format!("sudo apt install {}", packages.join(" ")), format!("{sudo}./install.sh")]
-    }
-}
 
 /// Fails if a file that must be copied cannot be read.
 pub fn check_files(description: &Description) -> Result<(), Failure> {
@@ -115,7 +102,7 @@ impl<'a> Folders<'a> {
         Ok(this)
     }
 
-    /// Returns the machines in the order in which they must be installed.
+    /// Returns the steps of the install, in their order.
     pub fn write(mut self, out: &Path) -> Result<Vec<Step>, Failure> {
         let earlier: Vec<_> = entries(out)?.into_iter().filter(|folder| folder.join("install.sh").exists()).collect();
         let (known, rotations) = (self.known(&earlier)?, self.authority.rotations()?);
@@ -127,6 +114,13 @@ impl<'a> Folders<'a> {
             }
             for file in entries(&self.authority.folder.join("adopted").join(host))? {
                 self.copy(host, "install/adopted", &file)?;
+            }
+            // The pins come from a signer, so `init` could not write them again.
+            for program in ["gateway", "cli"] {
+                let pins = out.join(host).join(program).join("pins");
+                if pins.exists() && self.files.contains_key(&Path::new(host).join(format!("{program}.toml"))) {
+                    self.copy(host, program, &pins)?;
+                }
             }
         }
         earlier.iter().try_for_each(|folder| clear(folder))?;
@@ -238,7 +232,7 @@ impl<'a> Folders<'a> {
             let creates_tables = purpose == "guard" && number == order[2];
             self.machine(
                 host,
-                if creates_tables { &["holdfast-postgres", "holdfast-signer"] } else { &["holdfast-postgres"] },
+                if creates_tables { &[DATABASE_PACKAGE, "holdfast-signer"] } else { &[DATABASE_PACKAGE] },
             );
             self.mark(host, "creates-guard", creates_tables);
         }
@@ -306,13 +300,14 @@ impl<'a> Folders<'a> {
     }
 
     fn machine(&mut self, host: &str, packages: &[&'static str]) {
-        if !self.steps.iter().any(|step| step.host == host) {
-            self.steps.push(Step { host: host.to_owned(), packages: Vec::new() });
-        }
-        for step in self.steps.iter_mut().filter(|step| step.host == host) {
-            step.packages.extend(packages);
-            step.packages.sort_unstable();
-            step.packages.dedup();
+        let is_database = packages.contains(&DATABASE_PACKAGE);
+        match self.steps.iter_mut().find(|step| step.host == host && step.is_database() == is_database) {
+            Some(step) => {
+                step.packages.extend(packages);
+                step.packages.sort_unstable();
+                step.packages.dedup();
+            }
+            None => self.steps.push(Step { host: host.to_owned(), packages: packages.to_vec() }),
         }
     }
 

@@ -19,6 +19,7 @@ usage: install.sh [OPTIONS]
                   and accept a folder that skips a step of the authority's rotation
   --no-keys       only configure a signer, so that you can qualify a token, or import or recover a seed
   --move-seed     move a signer's seed to the custody that the description now names
+  --only-database only set up this machine's Postgres, because its programs need the whole cluster
 END
 }
 
@@ -32,7 +33,7 @@ main() {
   weaker=()
   for option; do
     case $option in
-      --dry-run | --allow-weaker | --restart | --no-keys | --move-seed) ;;
+      --dry-run | --allow-weaker | --restart | --no-keys | --move-seed | --only-database) ;;
       -h | --help) usage; exit ;;
       *) die "unknown option $option: see --help" ;;
     esac
@@ -42,6 +43,11 @@ main() {
 
   # Nothing changes until every part has passed its review.
   [ ! -d postgres ] || review_postgres
+  if has_option --only-database; then
+    [ -d postgres ] || die "this machine is in neither [database] nor [guard]: leave out --only-database"
+    has_option --dry-run || install_postgres
+    return
+  fi
   for service in signer node front gateway monitor; do
     [ -e "$service.toml" ] || continue
     services+=("$service")

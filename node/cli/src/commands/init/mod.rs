@@ -2,6 +2,7 @@
 
 mod adopt;
 mod authority;
+mod custody;
 mod description;
 mod disk;
 mod folders;
@@ -12,6 +13,7 @@ mod platform;
 mod protections;
 mod settings;
 mod standard;
+mod steps;
 #[cfg(test)]
 mod tests;
 mod worst_day;
@@ -25,7 +27,7 @@ use serde_json::json;
 use self::{
     authority::{Authority, Rotation},
     description::Description,
-    folders::{Folders, Step},
+    folders::Folders,
     here::Here,
 };
 use crate::{failure::Failure, output::Output};
@@ -106,8 +108,9 @@ impl Init {
         };
         folders::check_files(&description)?;
         let mut records = adopt::records(&self.adopt, &description)?;
-        let doubts = description.doubtful_rights();
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
+        // An older node's signer may get a part of its custody from variables, so that is only a doubt too.
+        let doubts = [description.custody_mistakes(is_new), description.doubtful_rights()].concat();
         description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
         if let Some(sat) = description.first_bound_sat {
             if let Some(doubt) = doubts.first() {
@@ -158,7 +161,7 @@ impl Init {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
             notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
         }
-        Ok(output(&self.out, &steps, &notes))
+        Ok(steps::output(&description, &self.out, &steps, &notes))
     }
 }
 
@@ -178,19 +181,4 @@ fn first_bound_sat(out: &Path) -> Result<Option<u64>, Failure> {
         Failure::new(Exit::Data, format!("{} does not hold a number", file.display()))
             .hint("write the node's loss bound into it, in satoshi")
     })
-}
-
-fn output(folder: &Path, steps: &[Step], notes: &[String]) -> Output {
-    let out = folder.display();
-    let mut text = match steps {
-        [only] if only.host == "localhost" => format!("next: sudo {out}/localhost/install.sh\n"),
-        _ => {
-            let lines = steps.iter().map(|step| format!("  {out}/{}: {}\n", step.host, step.commands().join(" && ")));
-            format!("in this order, copy each folder to its machine, and run in it:\n{}", lines.collect::<String>())
-        }
-    };
-    text += &format!("keep {out} secret and offline afterwards: its authority can admit anybody to this node\n");
-    text.extend(notes.iter().flat_map(|note| [note.as_str(), "\n"]));
-    let machines = steps.iter().map(|step| json!({ "folder": folder.join(&step.host), "commands": step.commands() }));
-    Output::ok(json!({ "machines": machines.collect::<Vec<_>>(), "notes": notes }), text)
 }

@@ -10,7 +10,7 @@ use super::{
     keys::is_unlimited,
 };
 
-const DATA_DIR: &str = "/var/lib/holdfast-signer";
+pub const DATA_DIR: &str = "/var/lib/holdfast-signer";
 
 impl Description {
     /// `guard` has the table `[guard.postgres]` of a cluster that init has prepared.

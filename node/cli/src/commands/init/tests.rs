@@ -48,7 +48,7 @@ fn files(folder: &Path) -> Vec<PathBuf> {
 fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
     let folder = tempfile::tempdir().unwrap();
     let machines = init(&folder, EXAMPLE).unwrap().json["machines"].clone();
-    assert_eq!(machines.as_array().unwrap().len(), 15);
+    assert_eq!(machines.as_array().unwrap().len(), 13);
     let out = folder.path().join("out");
     let contents = || files(&out).into_iter().map(|file| (fs::read(&file).unwrap(), file)).collect::<Vec<_>>();
     let first = contents();
@@ -63,16 +63,23 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
     assert_eq!(holders("authority/passphrase"), "authority signer-1 signer-2");
     assert_eq!(holders("../bitcoind.password"), "replica-a replica-a replica-b replica-b");
     assert_eq!(holders("../watchtower.login"), "signer-1 signer-2");
-    assert_eq!(holders("authority/gateway/token.key"), "authority shop");
+    assert_eq!(holders("authority/gateway/token.key"), "authority shop-1 shop-2");
     assert_eq!(holders("authority/node-database/authority/ca.key"), "authority");
-    assert!(holders("signer-1.example/signer/guard-postgres-password").ends_with("guard-3 signer-1 signer-2"));
-    assert!(holders("replica-a.example/node/postgres-password").ends_with("db-3 replica-a replica-b"));
+    assert!(
+        holders("signer-1.example/signer/guard-postgres-password")
+            .ends_with("guard-3 signer-1 signer-1 signer-2 signer-2")
+    );
+    assert!(
+        holders("replica-a.example/node/postgres-password").ends_with("db-3 replica-a replica-a replica-b replica-b")
+    );
     assert!(out.join("signer-1.example/creates-keys").exists() && !out.join("signer-2.example/creates-keys").exists());
     assert!(out.join("guard-3.example/creates-guard").exists());
 
     init(&folder, EXAMPLE).unwrap();
     assert!(contents() == first);
-    init(&folder, &EXAMPLE.replace("front-2.example", "replica-a.example")).unwrap();
+    for front in ["front-2.example", "replica-a.example"] {
+        init(&folder, &format!("fronts = ['{front}']\n{EXAMPLE}")).unwrap();
+    }
     assert!(out.join("replica-a.example/front.toml").exists() && !out.join("front-2.example").exists());
     init(&folder, EXAMPLE).unwrap();
     assert!(!out.join("replica-a.example/front.toml").exists());
@@ -86,16 +93,16 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
         "replica-a.example/node/postgres-password",
         "signer-2.example/signer/guard-postgres-password",
         "signer-2.example/signer/custody-file-passphrase",
-        "shop.example/gateway/operator-gateway.key",
-        "shop.example/gateway/tls.key",
-        "db-1.example/postgres/machine.key",
+        "shop-1.example/gateway/operator-gateway.key",
+        "shop-1.example/gateway/tls.key",
+        "replica-a.example/postgres/machine.key",
         "guard-3.example/postgres/machine.pem",
     ];
     let before = secrets.map(|file| read(&folder, file));
     fs::write(folder.path().join("machines.toml"), EXAMPLE).unwrap();
     run(&folder, "@/machines.toml --rotate passwords,passphrase,certificates,gateway").unwrap();
     assert!(secrets.iter().zip(&before).all(|(file, before)| read(&folder, file) != *before));
-    assert_eq!(read(&folder, secrets[0]), read(&folder, "db-2.example/postgres/postgres.password"));
+    assert_eq!(read(&folder, secrets[0]), read(&folder, "db-3.example/postgres/postgres.password"));
     assert_eq!(read(&folder, "authority/passphrase.4"), before[2]);
 }
 
@@ -241,6 +248,96 @@ fn options_never_replace_an_edited_description() {
     assert_eq!(read(&folder, DESCRIPTION), edited);
 }
 
+const TOKEN: &str =
+    "backend = 'pkcs11'\npkcs11 = { module = 'p11.so', token = 'pkcs11:token=ours', pin_file = '/pin' }";
+const KMS: &str = "backend = 'aws-kms'\naws-kms = { key = 'alias/ours', account = '111122223333', timeout_ms = '9' }";
+
+/// Describes two signers and a gateway, whose databases exist already.
+fn with_custody(custody: &str) -> String {
+    format!(
+        "version = 2\nnetwork = 'regtest'\nsigners = ['one', 'two']\nreplicas = ['node']\ngateways = ['shop']\n\
+         machine_files = ['/pin']\nnode.bitcoind = {{ url = 'a:1', cookie_file = '/cookie' }}\n\
+         [signer]\ndata_dir = '/keys'\nbitcoind = {{ url = 'b:1', login_file = 'watchtower.login' }}\n\
+         guard = {{ backend = 'postgres', postgres.host = 'guard' }}\n[signer.custody]\n{custody}"
+    )
+}
+
+#[test]
+fn custody_that_a_signer_would_refuse_stops_a_new_node_and_warns_an_older_one() {
+    let folder = tempfile::tempdir().unwrap();
+    for (custody, says) in [
+        ("backend = 'kms'".into(), "unknown variant `kms`"),
+        ("backend = 'aws-kms'".into(), "needs the table"),
+        ("aws-kms.key = 'alias/ours'".into(), "missing field `backend`"),
+        (KMS.replace("key = 'alias/ours', ", ""), "missing field `key`"),
+        (KMS.replace("account = '111122223333', ", ""), "does not name its AWS account"),
+        (TOKEN.replace("pkcs11:token=", ""), "must begin with `pkcs11:`"),
+        (format!("{TOKEN}\n[machine.two.signer.custody]\n{KMS}"), "of two: [custody.pkcs11] does nothing"),
+    ] {
+        let error = init(&folder, &with_custody(&custody)).unwrap_err().message;
+        assert!(error.contains(says) && !error.contains("line "), "{says}: {error}");
+        assert!(!folder.path().join("out").exists());
+    }
+    init(&folder, &with_custody(KMS)).unwrap();
+    fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();
+    assert!(init(&folder, &with_custody("backend = 'aws-kms'")).unwrap().text.contains("warning: [signer.custody]"));
+}
+
+#[test]
+fn the_steps_name_all_that_each_backend_needs() {
+    let seed = "/keys/seed.sealed from one into the folder";
+    let secret = KMS.replace("aws-kms", "aws-secretsmanager").replace("key =", "secret =");
+    let file = "backend = 'file'\nfile = { path = '/keys/seed.sealed', passphrase_file = '/pin' }";
+    let elsewhere = file.replace("/keys/", "/usb/");
+    for (custody, first, second) in [
+        (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin"], vec!["clone", seed]),
+        (KMS, vec!["SignerRole", "InitRole"], vec!["SignerRole", seed]),
+        (secret.as_str(), vec!["SignerRole", "InitRole"], vec!["SignerRole"]),
+        (file, vec![], vec![seed]),
+        (elsewhere.as_str(), vec![], vec!["/usb/seed.sealed from one to /usb/seed.sealed"]),
+    ] {
+        let output = init(&tempfile::tempdir().unwrap(), &with_custody(custody)).unwrap();
+        let pins = vec!["pins.toml from one"];
+        for (index, wanted) in [first, second, vec![], pins.clone(), pins].iter().enumerate() {
+            let said = output.json["machines"][index]["preparations"].as_array().unwrap();
+            assert_eq!(said.len(), wanted.len(), "{}", output.text);
+            for (line, words) in said.iter().zip(wanted) {
+                assert!(line.as_str().unwrap().contains(words) && output.text.contains(words), "{words}: {line}");
+            }
+        }
+    }
+}
+
+#[test]
+fn both_databases_are_complete_before_a_program_on_their_machines_starts() {
+    let output = init(&tempfile::tempdir().unwrap(), EXAMPLE).unwrap();
+    let steps = output.json["machines"].as_array().unwrap().iter().map(|step| {
+        let host = step["folder"].as_str().unwrap().rsplit('/').next().unwrap().trim_end_matches(".example");
+        format!("{host}{}", step["commands"][1].as_str().unwrap().split_once("install.sh").unwrap().1)
+    });
+    assert_eq!(
+        steps.collect::<Vec<_>>().join(", "),
+        "replica-a --only-database, replica-b --only-database, db-3, signer-1 --only-database, signer-2 --only-database, \
+         guard-3, signer-1, signer-2, replica-a, replica-b, shop-1, shop-2, operator-admin"
+    );
+}
+
+#[test]
+fn a_second_run_keeps_the_pins_of_each_program_that_remains() {
+    let folder = tempfile::tempdir().unwrap();
+    let description = format!("version = 2\noperators = ['ann', 'ben']\n{ONE_MACHINE}");
+    let with_gateway = format!("gateways = ['localhost']\n{description}");
+    init(&folder, &with_gateway).unwrap();
+    let pins = ["localhost/cli/pins", "localhost/gateway/pins", "operator-ben/cli/pins", "operator-ben/pins.toml"];
+    for file in pins {
+        fs::write(folder.path().join("out").join(file), file).unwrap();
+    }
+    init(&folder, &with_gateway).unwrap();
+    assert_eq!(pins.map(|file| read(&folder, file)), pins);
+    init(&folder, &description).unwrap();
+    assert!(!folder.path().join("out/localhost/gateway").exists());
+}
+
 fn credentials(folder: &TempDir) -> [String; 3] {
     ["replica-localhost.pem", "replica-localhost.key", "ca.pem"]
         .map(|file| read(folder, &format!("localhost/node/{file}")))
@@ -381,13 +478,13 @@ fn a_description_that_cannot_work_is_refused_before_anything_is_written() {
     for (description, says) in [
         (EXAMPLE.replace("\"bitcoin\"", "\"mainnet\""), "not one of bitcoin"),
         (EXAMPLE.replace("signer-2.example", "signer-1.example"), "named twice"),
-        (EXAMPLE.replace("guard-1.example", "db-1.example"), "named twice"),
+        (EXAMPLE.replace("guard-3.example", "db-3.example"), "named twice"),
         (EXAMPLE.replace("signer-2.example", "../etc"), "must have 1 to 63"),
         (EXAMPLE.replace("signer-2.example", ".."), "cannot be a folder's name"),
         (EXAMPLE.replace("signer-2.example", "localhost"), "cannot reach `localhost`"),
         (EXAMPLE.replace("\nreplicas = [", "\nreplica = ["), "unknown field `replica`"),
         (EXAMPLE.replace("node.bitcoind", "node.bitcoin"), "need a bitcoind"),
-        (EXAMPLE.replace("chain.example:8332", "http://me:hunter2@chain.example"), "contains a password"),
+        (EXAMPLE.replace("replica-a.example:8332", "http://me:hunter2@chain.example"), "contains a password"),
         (format!("{EXAMPLE}operators = ['me']"), "move it above"),
         (format!("{EXAMPLE}[signer]\naprovers = ['me']"), "[signer] has no key `aprovers`"),
         (format!("{EXAMPLE}[gateway.webhooks.mine]\nurll = 'a'"), "has no key `urll`"),

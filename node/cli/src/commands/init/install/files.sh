@@ -107,7 +107,7 @@ review_program() { # review_program <program> <folder>
   local file old=$2/$1.toml ca=$1/ca.pem
   [ -e "$old" ] || echo "will set up $old"
   refuse_outdated "$2/$1"
-  if wants_pins "$1"; then review_pins "$2/$1/pins"; fi
+  if wants_pins "$1"; then review_pins "$2/$1/pins" "$1/pins"; fi
   [ ! -e "$2/$ca" ] || cmp -s "$ca" "$2/$ca" || review_authority "$@"
   if [ -e "$old" ] && is_ours "$old" && ! cmp -s "$old" "$1.toml"; then
     echo "will change $old:"
@@ -147,12 +147,14 @@ compare_settings() { # compare_settings <program> <old file> <new file>
 
 wants_pins() { grep -qsxF "pins = \"$1/pins\"" "$1.toml"; }
 
-review_pins() { # review_pins <installed file>
+review_pins() { # review_pins <installed file> <this folder's copy from an earlier run>
+  local new=pins.toml
+  [ -s $new ] || new=$2
   if [ -e signer.toml ]; then
     return
-  elif [[ ! -e $1 && ! -s pins.toml ]]; then
+  elif [[ ! -e $1 && ! -s $new ]]; then
     die "this folder needs the node's public keys: copy /etc/holdfast/pins.toml from a signer into it"
-  elif [[ -e $1 && -s pins.toml ]] && ! cmp -s pins.toml "$1"; then
+  elif [[ -e $1 && -e $new ]] && ! cmp -s "$new" "$1"; then
     weaker+=("$1: other keys")
   fi
 }

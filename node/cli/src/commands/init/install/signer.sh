@@ -90,7 +90,11 @@ install_signer() {
   fi
   configure signer
   if has_option --no-keys; then
-    echo "give the signer its keys with sudo -u holdfast-signer holdfast-signer, and run this again without --no-keys"
+    if [ -e creates-keys ]; then
+      echo "give the signer its keys with sudo -u holdfast-signer holdfast-signer, and run this again without --no-keys"
+    else
+      echo "give this machine access to the first signer's keys, and run this again without --no-keys: it then joins the node"
+    fi
     exit
   elif [ -e "$data/node_id" ]; then
     echo "the keys exist already"
