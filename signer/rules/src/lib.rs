@@ -5,6 +5,7 @@
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: the money in each channel; [`purses`]: how much of it may leave; [`spending`]: who pays for a request;
 //! - [`bound`]: the other parts of the loss bound; [`orders`], [`notes`]: what the rules remember;
+//! - [`unbounded`]: the rules that take the place of the bound on a node that has none;
 //! - [`archive`]: which records leave the memory; [`closing`]: what closes may cost;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
@@ -46,6 +47,7 @@ pub mod sightings;
 pub mod spending;
 pub mod term;
 pub mod time;
+pub mod unbounded;
 pub mod wallet;
 
 use std::fmt;

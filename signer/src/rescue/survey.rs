@@ -24,10 +24,11 @@ use crate::{
     bitcoind::Tip,
     keys::funding_output,
     rules::{
-        bound::{penalties, undefended::note_market},
+        bound::penalties,
         channel::ChannelState,
         ledger::{Place, Side},
         spending::Books,
+        unbounded::note_market,
     },
     service::recorded_parameters,
 };

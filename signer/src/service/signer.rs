@@ -42,6 +42,7 @@ use crate::{
             budget::{Allowance, has_pass},
             fees::daily_limits_sat,
         },
+        unbounded,
     },
 };
 
@@ -170,7 +171,7 @@ impl SignerCore {
     /// Tells the rules the market's fee rate, as a watchtower does.
     pub fn note_market(&self, market: FeeRate) -> Result<(), Error> {
         self.guard.decide(|draft| {
-            bound::undefended::note_market(draft, market);
+            unbounded::note_market(draft, market);
             Ok(())
         })
     }

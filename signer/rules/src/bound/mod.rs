@@ -1,15 +1,13 @@
 //! The loss bound's settings, and its parts beside [the purses](crate::purses) and [the fees](crate::spending::fees).
 //!
 //! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need; [`watch`]: what the watchtower pays;
-//! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see;
-//! - [`undefended`]: the limit on forwards for a node without a bound.
+//! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see.
 
 mod former;
 pub mod penalties;
 pub mod quota;
 mod report;
 pub mod revoked;
-pub mod undefended;
 pub mod watch;
 
 use holdfast_proto::{closing::Prices, shares::Budgets};

@@ -7,10 +7,8 @@ use crate::{
     closing::{cost, places},
     orders::Purpose,
     purses::{self, Limit, sizes::limit_msat},
-    spending::{
-        Books,
-        budget::{allowance_msat, noted_msat},
-    },
+    spending::{Books, budget::noted_msat},
+    unbounded,
 };
 
 /// Describes the bound and the worst day. `reserve_sat` is what the watchtower has for its fees.
@@ -28,14 +26,7 @@ pub fn report(books: &dyn Books, rules: &RulesConfig, reserve_sat: u64) -> v1::L
         ..Default::default()
     };
     let Some(bound) = books.bound() else {
-        // Revoked commitments can freeze all that goes into new channels.
-        let limits_sat = [
-            allowance_msat(books) / 1000,
-            rules.daily_funding_sat,
-            rules.onchain_daily_fee_sat,
-            rules.onchain_daily_deadline_fee_sat,
-        ];
-        return v1::Loss { worst_day_sat: worst_day_sat(&limits_sat), ..loss };
+        return v1::Loss { worst_day_sat: worst_day_sat(&unbounded::daily_limits_sat(books, rules)), ..loss };
     };
     let bound_sat = bound.sat.saturating_add(noted_msat(books, &Purpose::bound()) / 1000);
     let limit_sat = |limit| limit_msat(books, limit).map(|msat| msat / 1000);

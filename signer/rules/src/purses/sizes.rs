@@ -8,15 +8,15 @@ use crate::{
     orders::Purpose,
     pass::Pass,
     spending::{Books, budget::noted_msat},
+    unbounded,
 };
 
-/// Returns `None` if there is no such limit. Without a bound, only the allowance has one.
+/// Returns `None` if there is no such limit.
 pub fn limit_msat(books: &dyn Books, limit: Limit) -> Option<u64> {
-    let limits = &books.node().limits;
     let Some(bound) = books.bound() else {
-        return (limit == Limit::Allowance).then(|| limits.daily_allowance_msat(|| books.held_msat()));
+        return unbounded::limit_msat(books, limit);
     };
-    let allowance_sat = limits.daily_allowance_sat.unwrap_or(shares::of(bound.sat, shares::ALLOWANCE));
+    let allowance_sat = books.node().limits.daily_allowance_sat.unwrap_or(shares::of(bound.sat, shares::ALLOWANCE));
     let with_pass = |sat: u64| sat.saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::bound()));
     match limit {
         Limit::Allowance => Some(allowance_sat.saturating_mul(1000)),

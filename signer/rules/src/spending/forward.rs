@@ -13,14 +13,14 @@ use super::{
 };
 use crate::{
     Refusal, Rule,
-    bound::{quota, undefended},
+    bound::quota,
     channel::{ChannelState, Digest, FundingOutpoint},
     ledger::{
         Account, Ledger, Listed,
         cost::{EXPIRY_DELTA, Payments},
     },
     purses::{self, Payer, Purse, upgrade},
-    receipts,
+    receipts, unbounded,
 };
 
 /// An HTLC that the node wants to forward.
@@ -94,7 +94,7 @@ impl Forward {
             }
         }
         let onward: Vec<_> = onward.iter().flat_map(|of| books.channels_on(*of)).map(|id| books.channel(&id)).collect();
-        undefended::check_forward(books, incoming, &channels, &onward)
+        unbounded::check_forward(books, incoming, &channels, &onward)
     }
 }
 
@@ -146,15 +146,7 @@ pub(super) fn check_cover(
     };
     let found = uncovered(&next.ledger);
     found.iter().for_each(|(hash, (rule, msat))| costs.add(*rule, Cost::Uncovered(*hash), *msat));
-    if books.bound().is_none() {
-        let paid = found.iter().map(|(hash, (_, msat))| (*hash, *msat)).collect();
-        undefended::admit(books, keys_id, next, &step.offered, &paid)?;
-        if uncovered(&next.ledger) != found {
-            return Rule::PaymentCovered
-                .refuse("a payment relies on a new incoming HTLC that no watchtower could claim");
-        }
-    }
-    Ok(())
+    unbounded::check_step(books, keys_id, next, &step.offered, &found, uncovered)
 }
 
 /// Charges for a forward whose hash gets an invoice of ours, because payments to an invoice cover nothing.

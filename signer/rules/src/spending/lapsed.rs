@@ -12,14 +12,18 @@ use super::{
     settle::offered_msat,
 };
 use crate::{
-    bound::{Bound, undefended::COUNTED_BLOCKS},
-    chain::FINAL,
+    bound::Bound,
+    chain::{FINAL, MOST_BLOCKS},
     channel::{ChannelState, Digest},
     ledger::{DUST_SAT, Part, cost::EXPIRED},
     notes::Tally,
     purses::{self, Purse},
     receipts,
 };
+
+/// For how long after its expiry an HTLC counts. An output that is not worth a claim stays unspent for ever, and keeps
+/// its payment's account open.
+pub(crate) const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
 
 /// For each channel and payment: the cover, and the part of it that fees may take.
 pub struct Covers(Vec<([u8; 32], Digest, u64, u64)>);

@@ -9,7 +9,7 @@
 pub mod approval;
 mod books;
 pub mod budget;
-mod costs;
+pub(crate) mod costs;
 pub mod external;
 pub mod fees;
 pub mod forward;

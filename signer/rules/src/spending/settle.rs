@@ -17,6 +17,7 @@ use crate::{
     closing,
     ledger::Ledger,
     purses::{self, Payer, Purse, probes::is_probe, upgrade, with_kernel},
+    unbounded,
 };
 
 /// Stands for the channel of a request that concerns none.
@@ -69,8 +70,7 @@ fn store(
     offered.iter().try_for_each(|htlc| books.chain().check_expiry(&|pass| has_pass(books, pass), htlc))?;
     next.ledger.changed_on = books.today().day;
     next.ledger.mark_untimely(&before.ledger, books.chain().height);
-    // With a bound, these fees are a part of the closing cost.
-    let mut costs = if books.bound().is_some() { Costs::default() } else { fees(before, &mut next) };
+    let mut costs = unbounded::fees(books, before, &mut next);
 
     if !before.is_ledger_complete() {
         // An operator has confirmed the balance, and the HTLCs are not new.
@@ -141,19 +141,6 @@ fn adopt(books: &dyn Books, before: &ChannelState, next: &mut ChannelState) -> R
     }
     next.ledger.backed = next.is_ledger_complete() && !next.lost;
     Ok(())
-}
-
-/// Only one commitment can confirm, so the fees beyond the limits are lost once. The peer can publish any commitment
-/// that we have ever signed, so we lose what exceeds the least penalty.
-fn fees(before: &ChannelState, next: &mut ChannelState) -> Costs {
-    let mut costs = Costs::default();
-    costs.add(Rule::HtlcFees, Cost::Gone, next.lost_claims_msat.saturating_sub(before.lost_claims_msat));
-    if let Some(penalty_msat) = &mut next.penalty_msat {
-        let lacking_msat = next.ledger.most_msat().saturating_sub(*penalty_msat);
-        costs.add(Rule::Penalty, Cost::Gone, lacking_msat);
-        *penalty_msat += lacking_msat;
-    }
-    costs
 }
 
 /// The most that has left for a payment, or can still leave, over all channels.

@@ -21,7 +21,7 @@ use crate::{
         Books,
         budget::{allowance_msat, noted_msat},
         forward::{OtherChannels, is_forward},
-        lapsed::lapsed_msat,
+        lapsed::{COUNTED_BLOCKS, lapsed_msat},
         settle::{ANY, offered_msat},
     },
 };
@@ -32,13 +32,9 @@ const NEW_FORWARDS_PERCENT: u64 = 70;
 /// A watchtower that has been silent for this long defends nothing.
 const SILENCE_MS: u64 = 6 * 3600 * 1000;
 
-/// For how long after its expiry an HTLC counts. An output that is not worth a claim stays unspent for ever, and keeps
-/// its payment's account open.
-pub const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
-
 /// Judges a channel's next record. `offered` are its new outgoing HTLCs. `paid` has the forwards that it changes, each with
 /// what the allowance is about to pay for it.
-pub fn admit(
+pub(super) fn admit(
     books: &dyn Books,
     keys_id: &[u8; 32],
     next: &mut ChannelState,
@@ -71,7 +67,7 @@ pub fn admit(
 
 /// Judges a new forward as if funders lowered their rates. `sources` have HTLCs with its hash, and it may leave through any
 /// of `onward`.
-pub fn check_forward(
+pub(super) fn check_forward(
     books: &dyn Books,
     incoming: &Listed,
     sources: &[&ChannelState],
@@ -79,7 +75,7 @@ pub fn check_forward(
 ) -> Result<(), Refusal> {
     let leaves_weakly = onward.iter().any(|of| is_unconfirmed(books, of) || may_pay_too_little(books, of));
     let weak = sources.iter().filter(|of| may_pay_too_little(books, of)).count() as u64 + u64::from(leaves_weakly);
-    if weak == 0 || books.bound().is_some() {
+    if weak == 0 {
         return Ok(());
     }
     // Nobody knows through which channels the granted forwards will leave, so they count like this one.
