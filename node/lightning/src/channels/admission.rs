@@ -125,7 +125,9 @@ impl ChannelEvents {
             check_bound(&loss, request.capacity_sat)?;
         }
         let Some(free) = places::free(&loss, &self.manager, &self.router.close_limits) else { return Ok(()) };
-        let kept = if self.is_named(&request.peer) { 0 } else { places::kept_for_named_peers(&loss) };
+        let is_known = self.is_named(&request.peer)
+            || places::is_established(&loss, &self.manager.list_channels_with_counterparty(&request.peer));
+        let kept = if is_known { 0 } else { places::kept_for_named_peers(&loss) };
         let free = free.saturating_sub(kept);
         let needed = closing::places(slots);
         if needed <= free { Ok(()) } else { Err(Refusal::Places { needed, free }) }

@@ -3,8 +3,9 @@
 //! The signers give a peer's channel its place only with the first HTLC, when it is too late to decline the channel. So the
 //! node keeps a place for each channel that it has accepted.
 
-use holdfast_proto::closing::places;
+use holdfast_proto::closing::{Prices, places};
 use holdfast_signer_client::v1::Loss;
+use lightning::ln::channel_state::ChannelDetails;
 
 use super::close_limits::CloseLimits;
 use crate::ldk::ChannelManager;
@@ -24,4 +25,15 @@ pub fn free(loss: &Loss, manager: &ChannelManager, limits: &CloseLimits) -> Opti
 /// Returns how many places strangers must leave free. Asking for a channel costs them nothing.
 pub fn kept_for_named_peers(loss: &Loss) -> u64 {
     loss.channel_places().div_ceil(4)
+}
+
+/// Whether the peer of these channels has so much money in them that it no longer counts as a stranger.
+///
+/// For each of its channels, its confirmed ones must hold what closing one place can cost. So neither tiny channels nor
+/// unfunded ones lead to the kept places.
+pub fn is_established(loss: &Loss, channels: &[ChannelDetails]) -> bool {
+    let prices = Prices::at(loss.defended_fee_rate_sat_per_vb.try_into().unwrap_or(u32::MAX));
+    let ready = channels.iter().filter(|channel| channel.is_channel_ready);
+    let ready_sat: u64 = ready.map(|channel| channel.channel_value_satoshis).sum();
+    ready_sat > prices.places_sat(channels.len() as u64, loss.max_commitment_fee_sat())
 }

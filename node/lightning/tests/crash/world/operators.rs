@@ -27,12 +27,18 @@ const FINAL_DELTA: u32 = 80;
 
 impl World {
     pub(super) fn open(&mut self, link: usize, by_ours: bool) {
+        self.open_larger(link, by_ours, 0);
+    }
+
+    /// Like [`Self::open`], but the funder keeps `more_sat` more in the channel.
+    pub(super) fn open_larger(&mut self, link: usize, by_ours: bool, more_sat: u64) {
         if !self.links[link].connected {
             return;
         }
         let user_id = u128::from(self.rng.next());
         let capacity = 600_000 + self.rng.below(600_000);
         let push_msat = capacity * 300 + self.rng.below(100_000_000);
+        let capacity = capacity + more_sat;
         let (peer, ours) = (&self.peers[link], &self.ours);
         let asked = if by_ours {
             let mut config = ours.manager.get_current_config();

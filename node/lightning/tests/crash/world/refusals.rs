@@ -267,6 +267,28 @@ fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
 }
 
 #[test]
+fn p9_small_channels_leave_places_for_a_peer_with_a_large_confirmed_one() {
+    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
+        let opens = |world: &mut World, link, more_sat| {
+            let before = world.channels_of(OURS).len();
+            world.open_larger(link, false, more_sat);
+            world.quiesce();
+            world.channels_of(OURS).len() > before
+        };
+        assert!(opens(world, 1, 100_000_000));
+        while opens(world, 0, 0) {}
+        assert!(!opens(world, 1, 200_000_000), "its large channel may never confirm");
+        for _ in 0..8 {
+            world.mine();
+            world.quiesce();
+        }
+        assert!(!opens(world, 0, 200_000_000), "asking for a large channel costs nothing");
+        assert!(opens(world, 1, 200_000_000));
+        assert_eq!(*heard.refusals.lock().unwrap(), []);
+    });
+}
+
+#[test]
 fn a_channel_takes_one_place_however_many_htlcs_its_peer_accepts() {
     with_world(2, RulesConfig { channel_places: Some(32), ..super::rules() }, |world, heard| {
         let mut config = world.peers[0].manager.get_current_config();
