@@ -73,7 +73,8 @@ impl Doctor {
         };
         let leader = (!has_leader).then(|| NO_LEADER.found("replicas", "none that answers leads"));
         let own = doctor::certificate("this operator", cluster.credentials().expires(), SystemTime::now());
-        for finding in [leader, own, backup].into_iter().flatten() {
+        let pins = cluster.pins().is_none().then(|| NO_PINS.found("this operator", "the configuration has no pins"));
+        for finding in [leader, own, backup, pins].into_iter().flatten() {
             report.add(finding, None);
         }
         Ok(report.output())
@@ -239,6 +240,12 @@ const BACKUP: Check = Check {
     severity: Risk,
     risk: "if you lose the database, you may not find these channels again",
     remedy: "run `holdfast channel-backup export --out FILE` every few minutes: docs/how-to/recover.md",
+};
+const NO_PINS: Check = Check {
+    name: "pins-unset",
+    severity: Note,
+    risk: "a hijacked replica can give you a thief's address or invoice",
+    remedy: "save the output of `holdfast-signer pins`, and name that file as `pins`: docs/how-to/receiving.md",
 };
 const NO_BACKUP: Check = Check {
     name: "channel-backup-unchecked",

@@ -47,7 +47,12 @@ async fn equal_findings_are_merged_and_the_command_adds_its_own() {
     let (b, _stop) = trust.start(replica("b", false, 3600, &note)).await;
     let dead = address(&listen().await);
     let output = operate(&trust, &[&a, &b, &dead], &["doctor", "--channel-backup", &trust.file("none")]).await.unwrap();
-    assert_eq!(checks(&output), ["replica-down", "leader", "clock", "channel-backup", "theirs"], "{}", output.text);
+    assert_eq!(
+        checks(&output),
+        ["replica-down", "leader", "clock", "channel-backup", "theirs", "pins-unset"],
+        "{}",
+        output.text
+    );
     assert_eq!(output.json["findings"][4]["replicas"], serde_json::json!(["a", "b"]));
 }
 

@@ -13,6 +13,9 @@ pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item =
     // An older signer lists no limits at all, so its caps are unknown.
     let infos = || signers.iter().filter_map(|it| it.result.as_ref().ok()).filter(|info| !info.limits.is_empty());
     let mut all = Vec::new();
+    if infos().any(|info| info.every_operator_may_order) {
+        all.push(APPROVERS.found("signers", "they take the orders of every operator, whatever their role"));
+    }
     for name in spenders {
         let cap = format!("orders-by:{name}");
         if infos().any(|info| info.limits.iter().all(|limit| limit.name != cap)) {
@@ -24,6 +27,12 @@ pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item =
     all
 }
 
+const APPROVERS: Check = Check {
+    name: "approvers-unset",
+    severity: Note,
+    risk: "with a hijacked replica, a key that should only read can order any amount",
+    remedy: "set operators and approvers at every signer: docs/reference/older-nodes.md",
+};
 const OPERATOR: Check = Check {
     name: "operator-uncapped",
     severity: Note,
@@ -60,5 +69,7 @@ mod tests {
         assert_eq!(found(Ok(signer(&["daily-allowance"]))), [ann, "gateway-uncapped: operator gateway"]);
         assert_eq!(found(Ok(signer(&[]))), [ann]);
         assert_eq!(found(Err("refused".into())), [ann]);
+        let open = Info { every_operator_may_order: true, ..signer(&["orders-by:gateway"]) };
+        assert_eq!(found(Ok(open)), ["approvers-unset: signers", ann]);
     }
 }

@@ -60,6 +60,7 @@ impl<'a> Call<'a> {
                 custody: signer.custody.backend().into(),
                 tells_outcomes: true,
                 reads_creators: true,
+                every_operator_may_order: signer.approvers.is_none(),
                 old_copies: Some(signer.old_copies()),
                 start_height: signer.guard.look(|draft| signer.guard.listening().unheard_since(draft)),
                 identity_in_token: signer.custody.identity_in_token(),
