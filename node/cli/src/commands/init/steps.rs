@@ -34,8 +34,11 @@ impl Step {
 
     /// Lists what a new machine needs between the two commands, and `init` cannot put into its folder.
     fn preparations(&self, description: &Description) -> Vec<String> {
-        let Some(first) = description.signers.first() else { return vec![] };
-        let checks_pins = self.is_operator() || description.gateways.names().contains(&self.host);
+        let checks_pins = self.is_operator() || description.installed_on("gateway").contains(&self.host);
+        let Some(first) = description.installed_on("signer").first() else {
+            let from_stack = "deploy the stack, and put its pins.toml into the folder: docs/how-to/aws.md";
+            return if checks_pins { vec![from_stack.into()] } else { vec![] };
+        };
         if self.is_database() {
             vec![]
         } else if self.host == *first {
