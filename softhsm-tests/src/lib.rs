@@ -16,10 +16,7 @@ pub mod tls;
 mod turn;
 
 use std::{
-    fs::OpenOptions,
-    io::Write,
     ops::Deref,
-    path::Path,
     sync::atomic::AtomicBool,
     time::{Duration, Instant},
 };
@@ -38,6 +35,7 @@ use holdfast_local::{
 use holdfast_proto::node::v1;
 use tokio::{sync::mpsc, time::timeout};
 
+pub use holdfast_local::add_to_configuration;
 pub use turn::Turn;
 
 /// Enough for everything that does not wait for an outage, a block or gossip.
@@ -53,9 +51,14 @@ pub struct Scene {
 }
 
 impl Scene {
-    /// Two replicas, alice and bob, without coins or channels.
+    /// Describes the standard node with two replicas, and the peers alice and bob.
+    pub fn builder() -> Builder {
+        Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false)
+    }
+
+    /// Starts that, without coins or channels.
     pub async fn empty() -> Result<Self> {
-        Self::start(Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false)).await
+        Self::start(Self::builder()).await
     }
 
     /// The same with channels, as [`Scene::open_channels`] opens them.
@@ -213,12 +216,6 @@ impl Stream {
         let summary = scene.explain(scene.check_books(&self.before, &sent).await)?;
         Ok((sent, summary))
     }
-}
-
-/// Adds TOML tables to a program's configuration. The program reads them when it starts again.
-pub fn add_to_configuration(file: &Path, tables: &str) -> Result<()> {
-    let mut file = OpenOptions::new().append(true).open(file)?;
-    Ok(file.write_all(tables.as_bytes())?)
 }
 
 /// A new preimage and its hash.

@@ -244,7 +244,7 @@ async fn start() -> Result<Scene> {
         None => Programs::find()?,
     };
     let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob", "carol"]);
-    let scene = Scene::install(builder.default_allowance().protected().durable(false), programs).await?;
+    let scene = Scene::install(builder.default_allowance().receipts().durable(false), programs).await?;
     // The round ends before the money of alice's channel is back.
     scene.skip_last_ledger_check();
     scene.create_keys().await?;

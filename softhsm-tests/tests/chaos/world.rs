@@ -54,7 +54,7 @@ impl<'a> World<'a> {
     pub async fn start() -> Result<(Scene, [Cluster; 2], Surroundings)> {
         let builder = Deployment::builder().replicas(3).signers(2).fronts(2).bitcoinds(2).isolated();
         let builder = builder.counterparties(&["alice", "bob"]).in_memory(&["alice", "bob"]).default_allowance();
-        let scene = Scene::install(builder.protected().durable(false), Programs::find()?).await?;
+        let scene = Scene::install(builder.durable(false), Programs::find()?).await?;
         // The run compares the ledger itself, and the clusters end before the scene.
         scene.skip_last_ledger_check();
         let mut clusters = [Cluster::new(Layout::Node, true)?, Cluster::new(Layout::Guard, true)?];

@@ -21,7 +21,7 @@ const ROLES: [&str; 5] = ["none", "read", "invoice", "spend", "admin"];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_opens_only_the_calls_of_its_role_and_only_while_it_is_valid() -> Result<()> {
-    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).admin_gateways().durable(false)).await?;
     let gateway = scene.start_gateway("gateway-1", "").await?;
     let other = scene.start_gateway("gateway-2", "[limits]\ncalls_per_second = 20\nopen_calls = 2\n").await?;
     every_call_with_every_role(&gateway).await?;

@@ -57,16 +57,14 @@ async fn a_blocked_node_gets_no_payment_forward_or_channel_from_any_leader() -> 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_channel_acceptor_decides_through_a_takeover_and_a_gateway_reaches_no_private_address() -> Result<()> {
-    let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
+    let settings = "operators = ['operator', 'ann']\nsigner.daily_orders_sat.gateway = 'unlimited'\n\
+                    node.channels.accept_unscreened = false\n\
+                    node.operators = { roles = { gateway = 'invoice', ann = 'spend' }, screeners = ['gateway'] }";
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
+    let scene = Scene::start(builder.settings(settings)).await?;
     let (alice, gateway) = (scene.alice(), scene.start_gateway("gateway-1", "").await?);
-    for replica in scene.replicas() {
-        add_to_configuration(replica.configuration(), "[channels]\naccept_unscreened = false\n")?;
-        let rights = "[operators]\nunlisted = 'admin'\nroles = { gateway-1 = 'invoice', ann = 'spend' }\nscreeners = ['gateway-1']\n";
-        add_to_configuration(replica.configuration(), rights)?;
-    }
-    scene.restart_replicas().await?;
     let report = String::from_utf8(scene.cli(&["doctor"]).stdout)?;
-    assert!(report.contains("operator ann") && !report.contains("operator gateway-1"), "{report}");
+    assert!(report.contains("operator ann") && !report.contains("operator gateway"), "{report}");
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     open(&scene, alice).await?;
     is_told(&scene, alice, "takes no channels now").await?;
@@ -88,6 +86,10 @@ async fn a_channel_acceptor_decides_through_a_takeover_and_a_gateway_reaches_no_
     screeners_are(&scene, 0).await?;
 
     a_deposit_shows_before_its_block(&scene, &Rest::with_role(&gateway, "invoice", &[])?).await?;
+    for replica in scene.replicas() {
+        add_to_configuration(replica.configuration(), "operators.roles.gateway = 'spend'")?;
+    }
+    scene.restart_replicas().await?;
     names_are_resolved(&scene, &gateway).await
 }
 

@@ -21,8 +21,9 @@ const RUN: Duration = Duration::from_secs(3);
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=gateway`"]
 async fn beside_direct_grpc() -> Result<()> {
-    let scene =
-        Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).in_memory(&["alice"])).await?;
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).in_memory(&["alice"]);
+    // The channel is opened without an order, so its capacity counts.
+    let scene = Scene::start(builder.bounded_by(100_000_000)).await?;
     scene.fund_all(2, Amount::from_sat(32_000_000)).await?;
     scene.open_channel_to(scene.alice(), 16_000_000).await?;
     let gateway = scene.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\nopen_calls = 20000\n").await?;

@@ -31,8 +31,7 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
     let rest = Rest::with_role(&gateway, "spend", &["--max-payment", "5000sat", "--max-daily", "8000sat"])?;
 
     // It grants every budget, and names other hashes, amounts and fees.
-    let (node_id, payment_hash) =
-        (scene.leader().await?.1.get_info(v1::GetInfoRequest {}).await?.into_inner().node_id, "ee".repeat(32));
+    let payment_hash = "ee".repeat(32);
     let decoded = v1::DecodedInvoice { payment_hash: payment_hash.clone(), amount_msat: Some(1), ..Default::default() };
     let failed = v1::Payment {
         payment_hash,
@@ -41,7 +40,7 @@ async fn a_hijacked_replica_gets_no_order_but_those_that_clients_ask_for() -> Re
         ..Default::default()
     };
     let liar = Fake::leading()
-        .answers("get_info", &v1::GetInfoResponse { node_id, leading: true, ..Default::default() })
+        .answers("get_info", &scene.info().await?)
         .answers("decode", &v1::DecodeResponse { content: Some(Content::Invoice(decoded)) })
         .answers(
             "submit",

@@ -25,7 +25,7 @@ use crate::gateways::secret;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> {
-    let scene = Scene::with_channels().await?;
+    let scene = Scene::start(Scene::builder().admin_gateways()).await?.open_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let rest = Rest::with_role(&gateway, "admin", &[])?;
 

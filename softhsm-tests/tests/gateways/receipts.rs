@@ -221,13 +221,7 @@ async fn start(scene: &Scene) -> Result<(Gateway, mpsc::UnboundedReceiver<String
     let file = scene.folder().join("shop.secret");
     fs::write(&file, format!("whsec_{}", "A".repeat(32)))?;
     fs::set_permissions(&file, Permissions::from_mode(0o600))?;
-    fs::write(scene.folder().join("pins.toml"), scene.signer().run(&["pins"])?)?;
-
-    let gateway = scene.start_gateway("gateway", "").await?;
-    gateway.stop()?;
-    let plain = fs::read_to_string(gateway.configuration())?;
-    fs::write(gateway.configuration(), format!("pins = 'pins.toml'\nreceipts = true\n{plain}{table}"))?;
-    gateway.start().await?;
+    let gateway = scene.start_gateway("gateway", &format!("receipts = true\n{table}")).await?;
     let delivers = async || {
         let log = fs::read_to_string(gateway.process().log())?;
         Ok(Probe::when(log.contains("delivering events"), (), || log.clone()))

@@ -11,7 +11,7 @@ use crate::gateways::REPOSITORY;
 #[ignore = "takes minutes: run `make gateway-test`"]
 async fn schemathesis_finds_no_server_error() -> Result<()> {
     let program = format!("{}/bin/schemathesis", crate::gateways::installed("python.sh", "schemathesis"));
-    let scene = Scene::with_channels().await?;
+    let scene = Scene::start(Scene::builder().admin_gateways()).await?.open_channels().await?;
     // It makes up addresses of peers. The node dials only through this proxy, which does not exist.
     let proxy = holdfast_local::ports::Port::lease()?;
     for replica in scene.replicas() {

@@ -19,7 +19,7 @@ use super::{scopes, tracking::hash};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn operators_tools_get_their_calls_and_scopes_keep_clients_apart() -> Result<()> {
-    let scene = Scene::with_channels().await?;
+    let scene = Scene::start(Scene::builder().admin_gateways()).await?.open_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let (admin, reader) = (Rest::with_role(&gateway, "admin", &[])?, Rest::with_role(&gateway, "read", &[])?);
     messages_and_backups_are_verified(&admin).await?;

@@ -1,6 +1,6 @@
 //! Channels, closes and withdrawals whose fee rates come from before a spike.
 
-use holdfast_local::{Probe, market::Market};
+use holdfast_local::{Probe, Protection, market::Market};
 use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 
 use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until_spent};
@@ -8,7 +8,8 @@ use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until_spent};
 /// LDK closes a channel whose rate is below our demand for 144 blocks.
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_day_of_full_mempools_closes_no_channel_and_loses_no_transaction() {
-    let scene = Scene::start(builder(&["alice", "bob"]).without_anchors(&["bob"])).await.unwrap();
+    let builder = builder(&["alice", "bob"]).without(Protection::Places, "bob opens a channel without anchors");
+    let scene = Scene::start(builder.without_anchors(&["bob"])).await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     deposit(&scene, 100_000_000).await.unwrap();
     for peer in [alice, bob] {

@@ -1,12 +1,13 @@
 //! A channel carries the most HTLCs that BOLT 2 allows, in each direction.
 
 use anyhow::{Result, ensure};
+use holdfast_local::Protection;
 use holdfast_proto::node::{signed, v1};
 use holdfast_softhsm_tests::Scene;
 
 use crate::{
     peer::Kind,
-    stage::{Side, Stage, hash, unprotected},
+    stage::{Side, Stage, builder, hash},
 };
 
 const MOST: usize = 483;
@@ -18,8 +19,8 @@ const LARGE_MSAT: u64 = 10_000_000;
 const CAPACITY_SAT: i64 = 4_500_000;
 
 pub async fn p4_a_channel_carries_483_htlcs(kind: Kind) -> Result<()> {
-    // With the places that `init` writes, the node would offer only 64.
-    let scene = Scene::start(unprotected(&[])).await?;
+    let scene =
+        Scene::start(builder(&[]).without(Protection::Places, "with places, the node offers only 64 HTLCs")).await?;
     let peer = kind.create(&scene, "peer").await?;
     peer.daemon().configure(peer.most_htlcs())?;
     let stage = &Stage::with(kind, scene, peer).await?;

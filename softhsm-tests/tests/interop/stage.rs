@@ -39,10 +39,10 @@ pub struct Paying(oneshot::Receiver<Result<Outcome>>);
 
 /// Starts a deployment with these `ldk-node`s. It has the protections of a new node, and a daily allowance of 0.
 pub async fn scene(counterparties: &[&str]) -> Result<Scene> {
-    Scene::start(unprotected(counterparties).protected()).await
+    Scene::start(builder(counterparties).receipts().admin_gateways()).await
 }
 
-pub fn unprotected(counterparties: &[&str]) -> holdfast_local::Builder {
+pub fn builder(counterparties: &[&str]) -> holdfast_local::Builder {
     Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(counterparties).durable(false)
 }
 

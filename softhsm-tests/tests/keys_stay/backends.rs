@@ -37,7 +37,7 @@ async fn p7_a_node_fails_over_on_a_file() -> Result<()> {
 }
 
 async fn story(custody: Custody, backend: &str) -> Result<()> {
-    let builder = Deployment::builder().replicas(2).signers(2).custody(custody).protected();
+    let builder = Deployment::builder().replicas(2).signers(2).custody(custody);
     let scene = Scene::start(builder.counterparties(&["alice", "bob"]).durable(false)).await?.open_channels().await?;
     let status = scene.ok(&["signer", "status"]);
     assert!((0..2).all(|signer| status["signers"][signer]["custody"] == backend), "{status}");

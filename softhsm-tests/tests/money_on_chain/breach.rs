@@ -4,7 +4,7 @@
 use std::fs;
 
 use bitcoin::OutPoint;
-use holdfast_local::{Counterparty, Deployment, Outcome, Probe};
+use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection};
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -42,7 +42,12 @@ const SIX: u32 = 6;
 async fn punished(anchors: bool, meanwhile: Meanwhile) {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false);
-    let builder = if anchors { builder } else { builder.without_anchors(&names) };
+    let builder = builder.without(Protection::Watchtower, "it would punish bob before the leader can");
+    let builder = if anchors {
+        builder
+    } else {
+        builder.without_anchors(&names).without(Protection::All, "older nodes have channels without anchors")
+    };
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let channel = scene.channel_with(bob).await.unwrap();

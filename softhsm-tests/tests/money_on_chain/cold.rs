@@ -181,16 +181,13 @@ async fn a_funding_that_the_cold_wallet_has_sent_can_be_published_after_a_reorga
 
 async fn start() -> Result<(Scene, Electrum)> {
     let builder = Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false);
-    let scene = Scene::start(builder.bounded().node_tables("[wallet]\nceiling_sat = 10000000\n")).await?;
+    let scene = Scene::start(builder.admin_gateways().node_tables("[wallet]\nceiling_sat = 10000000\n")).await?;
     let mut cold = Electrum::with_coin(&scene, COLD_SAT.unsigned_abs()).await?;
     let (signer, rules) =
         (scene.signer(), format!("[rules]\ncold_descriptor = '{}'\n", cold.ask("descriptor", Value::Null)?));
     fs::write(signer.configuration(), fs::read_to_string(signer.configuration())?.replace("[rules]\n", &rules))?;
     signer.stop()?;
     signer.start().await?;
-    let (pins, cli) = (scene.folder().join("pins.toml"), scene.operator().cli_configuration());
-    fs::write(&pins, signer.run(&["pins"])?)?;
-    fs::write(cli, format!("pins = '{}'\n{}", pins.display(), fs::read_to_string(cli)?))?;
     scene.fund_all(2, Amount::from_sat(4_000_000)).await?;
     Ok((scene, cold))
 }
@@ -247,12 +244,6 @@ async fn two_channels_outlast_a_takeover(scene: &Scene, cold: &mut Electrum) -> 
 /// Two shims share a PSBT, and the node's wallet funds a batch. Returns the cold wallet's balance.
 async fn lnds_calls_open_four_more(scene: &Scene, cold: &mut Electrum) -> Result<i64> {
     let gateway = scene.start_gateway("gateway", "").await?;
-    gateway.stop()?;
-    fs::write(
-        gateway.configuration(),
-        format!("pins = 'pins.toml'\n{}", fs::read_to_string(gateway.configuration())?),
-    )?;
-    gateway.start().await?;
     let rest = Rest::with_role(&gateway, "admin", &[])?;
     let channels = [scene.alice(), scene.bob()].map(|peer| {
         let node_pubkey = BASE64_STANDARD.encode(peer.node_id().serialize());

@@ -2,7 +2,7 @@
 //! leaders die in between.
 
 use bitcoin::Transaction;
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, Protection};
 use holdfast_proto::node::v1::{ChannelType, LedgerEntryKind as Kind};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -22,7 +22,8 @@ async fn p6_force_closes_with_htlcs_in_flight_pay_out_on_static_remote_key_chann
 /// The blocks of an outage could not have had our claim, so they must not raise its fee.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_after_a_long_outage_pays_an_ordinary_fee() {
-    let scene = Scene::with_channels().await.unwrap();
+    let builder = Scene::builder().without(Protection::Watchtower, "it would make the claim during the outage");
+    let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, node_id) = (scene.alice(), scene.node_id().await.unwrap());
     let funding = outpoint(&scene.channel_with(alice).await.unwrap().funding_outpoint).unwrap();
     let held = scene.hold_ours(alice, 100_000).await.unwrap();
@@ -48,7 +49,11 @@ async fn a_claim_after_a_long_outage_pays_an_ordinary_fee() {
 async fn force_closes_with_htlcs_pay_out(anchors: bool) {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false);
-    let builder = if anchors { builder } else { builder.without_anchors(&names) };
+    let builder = if anchors {
+        builder
+    } else {
+        builder.without_anchors(&names).without(Protection::All, "older nodes have channels without anchors")
+    };
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let (with_alice, with_bob) = (scene.channel_with(alice).await.unwrap(), scene.channel_with(bob).await.unwrap());

@@ -16,9 +16,8 @@ pub async fn deposit_many(scene: &Scene, count: usize, sat: u64) -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_small_coins_fund_a_channel_once_they_are_merged() {
-    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).bounded().durable(false))
-        .await
-        .unwrap();
+    let scene =
+        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await.unwrap();
     scene.fund_all(1, Amount::from_sat(100_000)).await.unwrap();
     deposit_many(&scene, 1650, 3000).await.unwrap();
     let peer = format!("{}@{}", scene.alice().node_id(), scene.alice().address());

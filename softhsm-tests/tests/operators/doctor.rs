@@ -8,15 +8,13 @@ use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use serde_json::Value;
 
 /// What the test's deployment lacks from the start.
-const ALWAYS: [&str; 8] = [
+const ALWAYS: [&str; 6] = [
     "guard-copies",
-    "loss-unbounded",
-    "operator-roles",
+    "operator-uncapped",
     "postgres-archive",
     "postgres-checksums",
     "postgres-copies",
     "postgres-durability",
-    "watchtower",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -25,6 +23,7 @@ async fn the_doctor_finds_what_is_broken() {
     let builder =
         builder.node_tables("[doctor.acknowledged]\npostgres-durability = 'a test'\nsigner-paused = 'in vain'\n");
     let scene = Scene::start(builder).await.unwrap();
+    scene.fill_reserve(bitcoin::Amount::from_sat(1_000_000)).await.unwrap();
     let file = scene.folder().join("channels.json").display().to_string();
     let finds = async |exit: i32, checks: &[&str]| {
         let unconfined = (!has_landlock()).then_some(&"signer-confinement");

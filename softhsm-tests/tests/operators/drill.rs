@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use bitcoin::{Address, Amount};
+use bitcoin::Amount;
 use holdfast_local::{
     Bitcoind, Deployment, Probe,
     ports::Port,
@@ -14,9 +14,8 @@ use serde_json::Value;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_drill_passes_on_a_sound_node_and_each_broken_precondition_is_found() {
-    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).bounded().durable(false);
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
     let scene = Scene::start(builder).await.unwrap();
-    scene.explain(scene.signer().use_bitcoind(scene.bitcoind(), "127.0.0.1").await).unwrap();
     scene.fund_all(1, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_to(scene.alice(), 1_000_000).await.unwrap();
     // An HTLC in flight, so that the watchtower has a claim to check.
@@ -30,10 +29,7 @@ async fn a_drill_passes_on_a_sound_node_and_each_broken_precondition_is_found() 
         ("watchtower".into(), "channel-backup handover alert".into())
     );
 
-    let address = tokio::task::block_in_place(|| scene.signer().run(&["reserve", "address"])).unwrap();
-    let address = address.trim().parse::<Address<_>>().unwrap().assume_checked();
-    scene.bitcoind().pay(&[(address, Amount::from_sat(5_000_000))]).await.unwrap();
-    scene.mine(1).await.unwrap();
+    scene.fill_reserve(Amount::from_sat(5_000_000)).await.unwrap();
     doctor_finds(&scene, &[]).await;
     let (_alertmanager, port) = alertmanager(&scene).await;
     let (url, file) = (port.address().to_string(), scene.folder().join("channels.json").display().to_string());

@@ -118,7 +118,7 @@ async fn expired_certificates_are_reported_while_old_connections_still_work() ->
     let gateway_configuration = scene.folder().join("gateway-1.toml");
     tokio::try_join!(
         expire(Role::Front, front.name(), front.configuration(), front.health(), 200),
-        expire(Role::Operator, "gateway-1", &gateway_configuration, gateway.health(), 200),
+        expire(Role::Operator, "gateway", &gateway_configuration, gateway.health(), 200),
     )?;
     finds(&scene, "certificate", &["outage", "outage"]).await?;
 

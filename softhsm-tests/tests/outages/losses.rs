@@ -5,7 +5,7 @@ use std::{fs, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use bitcoin::Amount;
-use holdfast_local::{Client, Deployment, Probe};
+use holdfast_local::{Client, Deployment, Probe, Protection};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 use serde_json::{Value, json};
@@ -128,6 +128,7 @@ struct Story {
 impl Story {
     async fn begin() -> Result<Self> {
         let builder = Deployment::builder().replicas(1).counterparties(&PEERS).without_anchors(&["closed"]);
+        let builder = builder.without(Protection::Places, "one channel has no anchors");
         let scene = Scene::start(builder.durable(false)).await?;
         // A failed run may have no leader, and must not end the others. One that succeeds checks the ledger itself.
         scene.skip_last_ledger_check();
@@ -177,6 +178,9 @@ impl Story {
             recover.push("--as-another-node");
         }
         let said = block_in_place(|| scene.signer().run(&recover))?;
+        if said.contains("holdfast-signer pins") {
+            block_in_place(|| scene.write_pins())?;
+        }
         if lost.database || said.contains("a new, empty database") {
             scene.postgres().lose_database().await?;
         }

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Result;
 use bitcoin::{OutPoint, Transaction};
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, Protection};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -193,6 +193,7 @@ async fn p6_an_htlc_that_we_took_back_before_the_loss_is_recovered() {
 async fn scene() -> Scene {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false).without_anchors(&["bob"]);
+    let builder = builder.without(Protection::Places, "bob opens a channel without anchors");
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (with_alice, with_bob) =
         (scene.channel_with(scene.alice()).await.unwrap(), scene.channel_with(scene.bob()).await.unwrap());

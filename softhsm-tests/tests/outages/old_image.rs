@@ -38,7 +38,7 @@ async fn p6_a_recent_image_is_held_and_does_not_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_after_a_mere_outage_the_node_acts_as_soon_as_its_peer_has_answered() -> Result<()> {
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).protected();
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]);
     let scene = Scene::start(builder.durable(false)).await?;
     scene.fund_all(3, Amount::from_sat(2_000_000)).await?;
     scene.open_channel_to(scene.alice(), 1_000_000).await?;
@@ -99,7 +99,7 @@ struct Story {
 impl Story {
     /// Ends with a node that runs from the old image.
     async fn begin(age: Age, absent: &[&str]) -> Result<Self> {
-        let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).protected();
+        let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]);
         let scene = Scene::start(builder.durable(false)).await?;
         // The books of an old image are right only once its channels have closed.
         scene.skip_last_ledger_check();

@@ -75,6 +75,7 @@ pub(super) async fn with_peers(count: usize) -> Result<Scene> {
     let names: Vec<_> = (0..count).map(|number| format!("peer-{number}")).collect();
     let names: Vec<_> = names.iter().map(String::as_str).collect();
     let builder = Deployment::builder().replicas(2).counterparties(&names).in_memory(&names).node_tables(TABLES);
+    let builder = builder.settings(&format!("signer.rules.channel_places = {}", 2 * count));
     let scene = Scene::start(builder.durable(false)).await?;
     scene.fund_all(2, Amount::from_sat(20_000_000)).await?;
     let (node_id, address) = (scene.node_id().await?, scene.leader().await?.0.peer_address());

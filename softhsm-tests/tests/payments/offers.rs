@@ -22,7 +22,7 @@ use crate::payments::input;
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_offers_and_refunds_are_paid_both_ways() {
     let scene = Scene::with_channels().await.unwrap();
-    scene.ok(&["signer", "limits", "set", "--daily-allowance", "default"]);
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "100000sat"]);
     let alice = scene.alice();
     let (_, mut client) = scene.leader().await.unwrap();
 

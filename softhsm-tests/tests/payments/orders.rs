@@ -1,14 +1,14 @@
 //! The signers allow spending above the daily allowance only with an operator's order. A compromised replica can
 //! neither use an order for something else nor use it twice.
 
-use std::{fs::File, io::Write, time::Duration};
+use std::time::Duration;
 
 use anyhow::Result;
 use bitcoin::{
     Amount,
     hashes::{Hash, sha256},
 };
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Builder, Deployment, Probe, Protection};
 use holdfast_proto::{
     Message,
     error::Error,
@@ -17,18 +17,19 @@ use holdfast_proto::{
     signer::v1::{Order, Payment, SignedOrder, approve_request, order},
     tls::Credentials,
 };
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use tonic::Status;
 
 const CAPACITY_SAT: u64 = 2_000_000;
-/// Above the default allowance of 100,000 sat, and less than ldk-node accepts at once.
+/// Above the allowance of 100,000 sat, and less than ldk-node accepts at once.
 const LARGE_MSAT: u64 = 150_000_000;
 const LARGE_SAT: i64 = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() {
-    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false).default_allowance();
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
     let scene = Scene::start(builder).await.unwrap();
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "100000sat"]);
     let alice = scene.alice();
     scene.fund_all(2, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_to(alice, CAPACITY_SAT).await.unwrap();
@@ -98,8 +99,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
 
     // The first channel has used up today's money for channels.
     let signer = scene.signer();
-    let mut configuration = File::options().append(true).open(signer.configuration()).unwrap();
-    writeln!(configuration, "\n[rules]\ndaily_funding_sat = {CAPACITY_SAT}").unwrap();
+    add_to_configuration(signer.configuration(), &format!("rules.daily_funding_sat = {CAPACITY_SAT}")).unwrap();
     signer.stop().unwrap();
     signer.start().await.unwrap();
     scene.mine(1).await.unwrap();
@@ -112,7 +112,20 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_returns_the_grant_of_a_payment_that_was_never_stored() -> Result<()> {
-    let scene = Scene::start(Deployment::builder().replicas(1).durable(false).default_allowance()).await?;
+    a_takeover_returns_the_grant(Deployment::builder()).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_bound_a_takeover_returns_the_grant_too() -> Result<()> {
+    a_takeover_returns_the_grant(
+        Deployment::builder().without(Protection::Bound, "older nodes count the allowance differently"),
+    )
+    .await
+}
+
+async fn a_takeover_returns_the_grant(builder: Builder) -> Result<()> {
+    let scene = Scene::start(builder.replicas(1).durable(false)).await?;
+    scene.ok(&["signer", "limits", "set", "--daily-allowance", "100000sat"]);
     let payment = |byte| Payment { payment_hash: vec![byte; 32], amount_msat: 100_000_000 };
     // This order is for another hash, so each payment needs the whole allowance.
     let order = sign(&scene, payment(0)).await?;

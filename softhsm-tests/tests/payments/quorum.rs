@@ -31,8 +31,8 @@ const CANCEL: &str = "POST /holdfast/v1/wallet/withdrawals/cancel";
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeover() -> Result<()> {
-    let scene =
-        Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
+    let scene = Scene::start(builder.settings("operators = ['operator', 'cem']")).await?;
     let alice = scene.alice();
     scene.fund_all(2, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_to(alice, 2_000_000).await?;

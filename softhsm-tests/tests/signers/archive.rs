@@ -10,10 +10,9 @@ const PAYMENTS: usize = 36;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p9_two_signers_share_one_archive() -> Result<()> {
-    let builder = Deployment::builder().replicas(1).signers(2).counterparties(&["alice"]).durable(false).bounded();
+    let builder = Deployment::builder().replicas(1).signers(2).counterparties(&["alice"]).durable(false);
     let scene = Scene::start(builder).await?;
     let watchtower = &scene.signers()[1];
-    scene.explain(watchtower.use_bitcoind(scene.bitcoind(), "127.0.0.1").await)?;
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_from(scene.alice(), 2_000_000).await?;
     for _ in 0..PAYMENTS {

@@ -17,9 +17,6 @@ async fn p7_the_signers_follow_the_best_chain_that_either_source_shows() {
     let builder = Deployment::builder().replicas(1).signers(2).bitcoinds(1).counterparties(&["alice"]);
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     let (own, leaders) = (scene.bitcoind(), &scene.bitcoinds()[0]);
-    for signer in scene.signers() {
-        scene.explain(signer.use_bitcoind(own, "127.0.0.1").await).unwrap();
-    }
     scene.fund_all(1, Amount::from_sat(5_000_000)).await.unwrap();
     scene.open_channel_to(scene.alice(), 1_000_000).await.unwrap();
     let pay = async || scene.pay(&scene.alice().invoice(1_000_000, "whatever happens").await.unwrap()).await.unwrap();
@@ -64,7 +61,6 @@ async fn a_chain_that_the_signer_cannot_extend_is_reset() {
     // The replicas never come back.
     scene.skip_last_ledger_check();
     scene.stop_replicas().unwrap();
-    scene.explain(signer.use_bitcoind(bitcoind, "127.0.0.1").await).unwrap();
     let reset = async || {
         signer.stop().unwrap();
         let said = tokio::task::block_in_place(|| signer.run(&["guard", "reset-chain", "--yes"]));

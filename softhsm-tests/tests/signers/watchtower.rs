@@ -9,7 +9,7 @@ use std::{
 };
 
 use bitcoin::{Address, Amount, OutPoint, Transaction, secp256k1::PublicKey};
-use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Signer, market::Market, web};
+use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection, Signer, market::Market, web};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -26,6 +26,8 @@ const RESERVE_SAT: u64 = 300_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     let builder = Deployment::builder().replicas(2).signers(2).counterparties(&["alice", "bob", "carol"]);
+    let builder =
+        builder.without(Protection::Bound, "on older nodes, the watchtower waits six blocks before it punishes");
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     start_watchtowers(&scene).await;
     let scene = scene.open_channels().await.unwrap();
@@ -73,7 +75,8 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
 /// The leader is alive, and gets no signature for its own penalty. It gets one if the watchtower has failed.
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_bound_the_watchtower_punishes_first() {
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "carol"]).bounded();
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "carol"]);
+    let builder = builder.without(Protection::Watchtower, "the test turns it on and off");
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     let blind = fs::read(scene.signer().configuration()).unwrap();
     start_watchtowers(&scene).await;
@@ -186,7 +189,7 @@ async fn a_signer_claims_a_forward_before_it_expires() {
 /// The leader is alive, and has settled a deposit. Its payer has gone before any commitment could show the preimage.
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_the_watchtower_claims_a_deposit_when_the_days_fees_are_used_up() {
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).bounded();
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]);
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     start_watchtowers(&scene).await;
     scene.signer().kill().unwrap();
@@ -290,7 +293,7 @@ impl Books {
     }
 }
 
-/// Gives each signer a bitcoind, and fills the reserve.
+/// Names the first signer's bitcoind by its address and the second's by a URL, and fills the reserve.
 async fn start_watchtowers(scene: &Scene) {
     for (signer, host) in scene.signers().iter().zip(["127.0.0.1", "http://localhost"]) {
         scene.explain(signer.use_bitcoind(scene.bitcoind(), host).await).unwrap();

@@ -10,7 +10,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use holdfast_local::{Custody, Deployment, programs::Programs};
+use holdfast_local::{Custody, Deployment, Protection, programs::Programs};
 use holdfast_softhsm_tests::Scene;
 use ldk_node::lightning_types::payment::PaymentPreimage;
 use serde_json::{Value, json};
@@ -42,6 +42,7 @@ pub fn file(commit: &str, extension: &str) -> PathBuf {
 /// The deployment that writes or opens a fixture.
 pub async fn install(programs: Programs) -> Scene {
     let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File);
+    let builder = builder.without(Protection::All, "the fixtures were written without them, and must open as they are");
     // The fixture's events must not expire.
     let builder = builder.durable(false).default_allowance().node_tables("[events]\nkeep_days = 36500\n");
     let scene = Scene::install(builder, programs).await.unwrap();

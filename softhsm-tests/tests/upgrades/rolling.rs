@@ -3,8 +3,8 @@
 use std::{fs, os::unix::fs::symlink, path::Path, time::Instant};
 
 use bitcoin::Amount;
-use holdfast_local::{Deployment, Outcome, Probe, programs::Programs};
-use holdfast_softhsm_tests::{PROMPT, Scene, Stream};
+use holdfast_local::{Builder, Deployment, Outcome, Probe, Protection, programs::Programs};
+use holdfast_softhsm_tests::{PROMPT, Scene, Stream, add_to_configuration};
 
 use crate::money_on_chain::{many_coins::deposit_many, taproot::taproot_address};
 
@@ -16,7 +16,7 @@ async fn p7_an_upgrade_and_a_rollback_fail_no_payment() {
     let installed = Programs::in_folder(folder.path());
     install(&old.signer, &installed.signer);
     install_node(&old, &installed);
-    let builder = Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(&["alice", "bob"]);
+    let builder = as_released().replicas(2).signers(2).fronts(2).counterparties(&["alice", "bob"]);
     let scene = Scene::install(builder.durable(false), installed.clone()).await.unwrap();
     crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
@@ -72,7 +72,7 @@ async fn an_upgrade_frees_the_coins_of_a_funding_that_is_too_large() {
     let installed = Programs::in_folder(folder.path());
     install(&old.signer, &installed.signer);
     install_node(&old, &installed);
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false);
+    let builder = as_released().replicas(1).counterparties(&["alice"]).durable(false);
     let scene = Scene::install(builder, installed.clone()).await.unwrap();
     crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
@@ -104,7 +104,7 @@ async fn a_taproot_deposit_during_a_rollback_is_found_after_it() {
     let installed = Programs::in_folder(folder.path());
     install(&new.signer, &installed.signer);
     install_node(&new, &installed);
-    let builder = Deployment::builder().replicas(1).counterparties(&[]).durable(false);
+    let builder = as_released().replicas(1).counterparties(&[]).durable(false);
     let scene = Scene::install(builder, installed.clone()).await.unwrap();
     crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
@@ -135,19 +135,10 @@ async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
     let installed = Programs::in_folder(folder.path());
     install(&old.signer, &installed.signer);
     install_node(&old, &installed);
-    // Earlier releases have no bound, and get it with the upgrade.
-    let had_bound =
-        !["88b5f24", "a27aec8", "d57b3a5"].iter().any(|commit| crate::upgrades::release().ends_with(commit));
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]).durable(false);
+    let builder = as_released().replicas(1).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::install(builder, installed.clone()).await.unwrap();
     crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
-    let file = scene.signer().configuration().to_owned();
-    let unbounded = fs::read_to_string(&file).unwrap();
-    let bound = || fs::write(&file, format!("{unbounded}[rules]\nmax_daily_loss_sat = 25000000\n"));
-    if had_bound {
-        bound().unwrap();
-    }
     scene.start_holdfast().await.unwrap();
     let scene = scene.open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
@@ -155,7 +146,8 @@ async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
 
     install(&new.signer, &installed.signer);
     install_node(&new, &installed);
-    bound().unwrap();
+    // The first releases have no bound, and get it with the upgrade.
+    add_to_configuration(scene.signer().configuration(), "rules.max_daily_loss_sat = 25000000").unwrap();
     scene.signer().stop().unwrap();
     scene.explain(scene.signer().start().await).unwrap();
     scene.replicas()[0].stop().unwrap();
@@ -175,6 +167,14 @@ async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
     scene.pay(&alice.invoice(3_000_000, "after the upgrade").await.unwrap()).await.unwrap();
     assert_eq!(scene.signer().run(&["journal", "tail", "--refused", "--json"]).unwrap().trim(), "");
     assert!(matches!(counted(), [..5_000, sat] if sat == lost_sat), "{:?}, after {lost_sat}sat", counted());
+}
+
+/// Describes the standard node, if the release has one.
+fn as_released() -> Builder {
+    if ["88b5f24", "a27aec8", "d57b3a5"].iter().any(|commit| crate::upgrades::release().ends_with(commit)) {
+        return Deployment::builder().without(Protection::All, "this release's `init` writes none");
+    }
+    Deployment::builder()
 }
 
 fn install_node(programs: &Programs, installed: &Programs) {

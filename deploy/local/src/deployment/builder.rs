@@ -7,7 +7,11 @@ use futures::future::try_join_all;
 use holdfast_proto::pki;
 use tempfile::TempDir;
 
-use super::{Deployment, Folder, Settings, protections::Wanted, saved};
+use super::{
+    Deployment, Folder, Settings,
+    protections::{Differences, GATEWAY, Protection},
+    saved,
+};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::{Counterparty, Habits},
@@ -21,6 +25,8 @@ use crate::{
 const DOMAIN: &str = "local.holdfast";
 
 /// Describes a deployment; [`Builder::start`] starts it.
+///
+/// The node is the standard one: it has every protection that `holdfast init` writes, and its gateways have a cap of 1 BTC.
 #[derive(Debug)]
 pub struct Builder {
     replicas: usize,
@@ -41,7 +47,7 @@ pub struct Builder {
     folder: Option<PathBuf>,
     node_tables: &'static str,
     default_allowance: bool,
-    protections: Wanted,
+    differences: Differences,
     progress: fn(&str),
 }
 
@@ -66,7 +72,7 @@ impl Default for Builder {
             folder: None,
             node_tables: "",
             default_allowance: false,
-            protections: Wanted::None,
+            differences: Differences::default(),
             progress: |_| (),
         }
     }
@@ -170,21 +176,38 @@ impl Builder {
         self
     }
 
-    /// Gives signers and gateways all that `holdfast init` writes to protect them: the bound, the watchtower, approvers
-    /// and pins. The gateways also have a cap, and demand receipts.
-    pub fn protected(mut self) -> Self {
-        self.protections = Wanted::All;
+    /// Turns a protection of the standard node off. `reason` says why the test cannot run with it, or what it guards.
+    pub fn without(mut self, protection: Protection, reason: &'static str) -> Self {
+        self.differences.without.push((protection, reason));
         self
     }
 
-    /// Gives the signers only the bound that `holdfast init` writes.
-    pub fn bounded(mut self) -> Self {
-        self.protections = Wanted::Rules;
+    /// Adds keys to the `machines.toml` from which `holdfast init` derives the protections, for example
+    /// `signer.rules.channel_places = 100`. Addresses and custody stay those of the deployment.
+    pub fn settings(mut self, keys: &str) -> Self {
+        self.differences.settings.push(keys.to_owned());
         self
     }
 
-    pub fn bounded_by(mut self, max_daily_loss_sat: u64) -> Self {
-        self.protections = Wanted::Bound(max_daily_loss_sat);
+    pub fn bounded_by(self, max_daily_loss_sat: u64) -> Self {
+        self.settings(&format!("signer.rules.max_daily_loss_sat = {max_daily_loss_sat}"))
+    }
+
+    /// The gateways report a payment as paid only with the signers' receipt.
+    pub fn receipts(self) -> Self {
+        self.settings("gateway.receipts = true")
+    }
+
+    /// The gateways get the role `admin` in place of `spend`, so that their clients can manage channels.
+    pub fn admin_gateways(self) -> Self {
+        self.settings(&format!("node.operators.roles.{GATEWAY} = 'admin'"))
+    }
+
+    pub fn protected(self) -> Self {
+        self.receipts()
+    }
+
+    pub fn bounded(self) -> Self {
         self
     }
 
@@ -292,7 +315,7 @@ impl Builder {
                 logs,
                 node_tables,
                 default_allowance,
-                protections: self.protections,
+                differences: self.differences,
                 progress,
             },
             folder,

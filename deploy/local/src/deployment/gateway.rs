@@ -21,7 +21,7 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::{
     deployment::Deployment,
-    files::quoted,
+    files::{add_to_configuration, quoted},
     ports::Port,
     process::{Launch, Process},
     replica::Replica,
@@ -40,20 +40,21 @@ pub struct Gateway {
 }
 
 impl Deployment {
-    /// Starts a gateway that is the operator `name`, or `gateway` in a [protected](crate::Builder::protected)
-    /// deployment. `tables` are added to its configuration.
-    pub async fn start_gateway(&self, name: &str, tables: &str) -> Result<Gateway> {
+    /// Starts a gateway, and adds the TOML `keys` to its configuration. `name` names only its files: to the node, every
+    /// gateway is the operator `gateway`.
+    pub async fn start_gateway(&self, name: &str, keys: &str) -> Result<Gateway> {
         let (Issued { certificate, key, ca, .. }, protections) = self.equip_gateway(name)?;
         let [certificate, key, ca] = [&certificate, &key, &ca].map(|file| quoted(file));
         let replicas: Vec<_> = self.replicas().iter().map(Replica::api).collect();
         let (api, health, configuration) = (Port::lease()?, Port::lease()?, self.folder().join(format!("{name}.toml")));
         let content = format!(
             "{protections}[tls]\ncertificate = {certificate}\nkey = {key}\nca = {ca}\n[replicas]\nendpoints = {replicas:?}\n\
-             [api]\nlisten = \"{}\"\n[health]\nlisten = \"{}\"\n{tables}",
+             [api]\nlisten = \"{}\"\n[health]\nlisten = \"{}\"\n",
             api.address(),
             health.address(),
         );
         fs::write(&configuration, content)?;
+        add_to_configuration(&configuration, keys)?;
         let program = self.programs().gateway.clone();
         let launch = Launch::new(&program, ["run", "--config", &configuration.display().to_string()]);
         let gateway = Gateway { process: Process::new(name, launch, self.logs()), program, configuration, api, health };

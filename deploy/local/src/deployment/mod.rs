@@ -28,11 +28,12 @@ use holdfast_proto::{
 };
 use tempfile::TempDir;
 
-pub use self::builder::Builder;
-use self::protections::{Protections, Wanted};
+use self::protections::{Differences, Protections};
+pub use self::{builder::Builder, protections::Protection};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::Counterparty,
+    files::{add_to_configuration, merge},
     front::Front,
     host::Host,
     moto::Moto,
@@ -99,7 +100,7 @@ struct Settings {
     logs: PathBuf,
     node_tables: &'static str,
     default_allowance: bool,
-    protections: Wanted,
+    differences: Differences,
     progress: fn(&str),
 }
 
@@ -208,10 +209,16 @@ impl Deployment {
         Launch::new(&self.programs().signer, command.iter().copied().chain(flags)).run()
     }
 
-    /// Lets the daily allowance pay for everything, so that payments need no orders.
-    pub async fn lift_allowance(&self) -> Result<()> {
-        let signers = self.signers().iter().map(Signer::endpoint).collect();
-        set_allowance(signers, self.operator().credentials(), Amount::MAX_MONEY).await
+    /// Saves the node's public keys, against which the command line and the gateways check the replicas' answers.
+    pub fn write_pins(&self) -> Result<()> {
+        Ok(fs::write(self.folder().join(protections::PINS), self.signer().run(&["pins"])?)?)
+    }
+
+    /// Pays a coin into the watchtower's reserve, and mines a block.
+    pub async fn fill_reserve(&self, amount: Amount) -> Result<()> {
+        let address: bitcoin::Address<_> = self.signer().run(&["reserve", "address"])?.trim().parse()?;
+        self.bitcoind.pay(&[(address.require_network(bitcoin::Network::Regtest)?, amount)]).await?;
+        self.mine(1).await
     }
 
     pub fn replicas(&self) -> &[Replica] {
@@ -228,18 +235,10 @@ impl Deployment {
 
     /// The certificate of the gateway `name`, and the keys that protect it.
     pub(crate) fn equip_gateway(&self, name: &str) -> Result<(Issued, &toml::Table)> {
-        let Settings { authority, certificates, protections, .. } = &self.settings;
-        let keys = &self.holdfast().protections.gateway;
-        if let Some(file) = keys.get("pins").and_then(toml::Value::as_str) {
-            let file = self.folder().join(file);
-            fs::create_dir_all(file.parent().context("the folder of the pins")?)?;
-            fs::write(file, self.signer().run(&["pins"])?)?;
-        }
-        let (operator, out) = match protections {
-            Wanted::All => (protections::GATEWAY, certificates.join(name)),
-            _ => (name, certificates.clone()),
-        };
-        Ok((pki::issue(authority, Role::Operator, operator, &out, pki::LEAF_LIFETIME)?, keys))
+        let Settings { authority, certificates, .. } = &self.settings;
+        let out = certificates.join(name);
+        let identity = pki::issue(authority, Role::Operator, protections::GATEWAY, &out, pki::LEAF_LIFETIME)?;
+        Ok((identity, &self.holdfast().protections.gateway))
     }
 
     pub fn programs(&self) -> &Programs {
@@ -327,7 +326,10 @@ impl Deployment {
                 let state = if p.is_running() { "running" } else { "ended" };
                 format!("--- {} ({state}), {}\n{}\n", p.name(), p.log().display(), p.log_tail(12))
             });
-            anyhow!("{error:#}\nthe last lines of each log:\n{}", processes.collect::<String>())
+            let without = self.settings.differences.without.iter();
+            let without: String =
+                without.map(|(what, why)| format!("the node runs without {what:?}: {why}\n")).collect();
+            anyhow!("{error:#}\n{without}the last lines of each log:\n{}", processes.collect::<String>())
         })
     }
 
@@ -351,7 +353,7 @@ impl Deployment {
         let issue = |role, name: &str| pki::issue(authority, role, name, certificates, pki::LEAF_LIFETIME);
         let host = || Host::new(self.settings.isolated, logs);
 
-        let protections = Protections::new(self.settings.protections, &programs.cli, folder, &self.bitcoind)?;
+        let protections = Protections::new(&self.settings.differences, &programs.cli, folder, &self.bitcoind)?;
         let guard: Vec<&Postgres> = self.guard.iter().collect();
         let signers = (1..=*signers)
             .map(|number| {
@@ -379,6 +381,8 @@ impl Deployment {
             Front::new(&name, &programs.front, issue(Role::Front, &name)?, [folder, logs], host()?)
         };
         let fronts = (1..=self.settings.fronts).map(front).collect::<Result<Vec<_>>>()?;
+        let mut node_keys = protections.node.clone();
+        merge(&mut node_keys, node_tables.parse()?);
         let replicas = (1..=*replicas)
             .map(|number| {
                 let name = format!("replica-{number}");
@@ -393,7 +397,7 @@ impl Deployment {
                     bitcoinds: &self.bitcoinds().iter().map(Bitcoind::table).collect::<String>(),
                     signers: &signers,
                     fronts: &fronts,
-                    tables: node_tables,
+                    keys: &node_keys,
                 };
                 Replica::create(&blueprint, host()?)
             })
@@ -404,6 +408,7 @@ impl Deployment {
         let endpoints: Vec<_> = signers.iter().map(Signer::endpoint).collect();
         let identity = issue(Role::Operator, "operator")?;
         let operator = Operator::new(&identity, &apis, &endpoints, folder)?;
+        add_to_configuration(operator.cli_configuration(), &protections.cli.to_string())?;
         self.holdfast = Some(Holdfast { operator, fronts, replicas, signers, programs, protections });
         Ok(())
     }
@@ -421,6 +426,9 @@ impl Deployment {
 
     /// Starts the signers, replicas and fronts of a node that has keys.
     pub async fn start_holdfast(&self) -> Result<()> {
+        if self.holdfast().protections.cli.contains_key("pins") {
+            self.write_pins()?;
+        }
         self.explain(try_join_all(self.signers().iter().map(Signer::start)).await)?;
         if !self.settings.default_allowance {
             let endpoints = self.signers().iter().map(Signer::endpoint).collect();

@@ -1,71 +1,114 @@
-//! Asks the real `holdfast init` which protections a new node has, so that the tests follow when they change.
+//! Asks the real `holdfast init` which protections the standard node has, so that the tests follow when they change.
 
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
-use toml::Table;
+use toml::{Table, Value};
 
-use crate::{Bitcoind, files::quoted, process::Launch};
+use crate::{
+    Bitcoind,
+    files::{add_to_configuration, quoted},
+    process::Launch,
+};
 
 /// The operator that all gateways of a node from `holdfast init` share.
 pub(super) const GATEWAY: &str = "gateway";
+/// The file in the deployment's folder from which the command line and the gateways read their pins.
+pub(super) const PINS: &str = "pins.toml";
 /// What the gateways may order in a day: 1 BTC.
 const CAP_SAT: u64 = 100_000_000;
 /// The keys for addresses, paths and custody, which a deployment chooses itself.
 const SIGNER_SITE: [&str; 6] = ["network", "data_dir", "listen", "health_listen", "tls", "custody"];
+const NODE_SITE: [&str; 7] = ["network", "tls", "postgres", "signer", "bitcoind", "api", "health"];
 const GATEWAY_SITE: [&str; 4] = ["replicas", "api", "health", "tls"];
+const CLI_SITE: [&str; 5] = ["endpoints", "signers", "certificate", "key", "ca"];
 
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Wanted {
-    None,
-    /// This `max_daily_loss_sat`, and nothing else.
-    Bound(u64),
-    /// The signers' `[rules]` from `holdfast init`, and nothing else.
-    Rules,
+/// A protection of the standard node, which [`Builder::without`](crate::Builder::without) turns off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protection {
+    /// The loss bound, with the signers' other rules that need it.
+    Bound,
+    /// The limit on channels that nobody has ordered. It also keeps out channels without anchors.
+    Places,
+    /// The signers' own bitcoind.
+    Watchtower,
+    /// Every protection. Each program then has only its own defaults, as on a node from before version 0.4.
     All,
+}
+
+/// How a deployment differs from the standard node.
+#[derive(Debug, Default)]
+pub(super) struct Differences {
+    /// Keys to add to `machines.toml`, as TOML. Later ones replace earlier ones.
+    pub settings: Vec<String>,
+    /// The protections that are off, each with its reason.
+    pub without: Vec<(Protection, &'static str)>,
+}
+
+impl Differences {
+    fn lacks(&self, protection: Protection) -> bool {
+        self.without.iter().any(|(lacking, _)| *lacking == protection)
+    }
 }
 
 /// Keys to add to the programs' configurations.
 #[derive(Debug, Default)]
 pub(super) struct Protections {
     pub signer: Table,
+    pub node: Table,
     pub gateway: Table,
+    pub cli: Table,
 }
 
 impl Protections {
     /// `cli` writes into `<folder>/protections`. The watchtower uses `bitcoind`.
-    pub(super) fn new(wanted: Wanted, cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
-        let signer = match wanted {
-            Wanted::None => Table::new(),
-            Wanted::Bound(sat) => format!("rules.max_daily_loss_sat = {sat}").parse()?,
-            Wanted::Rules => {
-                let all = Self::from_init(cli, folder, bitcoind)?.signer;
-                all.into_iter().filter(|(key, _)| key == "rules").collect()
-            }
-            Wanted::All => return Self::from_init(cli, folder, bitcoind),
-        };
-        Ok(Self { signer, gateway: Table::new() })
+    pub(super) fn new(differences: &Differences, cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
+        if differences.lacks(Protection::All) {
+            anyhow::ensure!(differences.settings.is_empty(), "a node without any protection has no machines.toml");
+            return Ok(Self::default());
+        }
+        let mut this = Self::from_init(&differences.settings, cli, folder, bitcoind)?;
+        if differences.lacks(Protection::Watchtower) {
+            this.signer.remove("bitcoind");
+        }
+        let rules = this.signer.get_mut("rules").and_then(Value::as_table_mut).context("init has written no rules")?;
+        if differences.lacks(Protection::Bound) {
+            rules.retain(|key, _| !["max_daily_loss_sat", "daily_repayments_sat", "channel_places"].contains(&key));
+        }
+        if differences.lacks(Protection::Places) {
+            rules.remove("channel_places");
+        }
+        Ok(this)
     }
 
-    fn from_init(cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
-        // `init` leaves the cap and the receipts to the operator.
+    fn from_init(settings: &[String], cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
+        // Without a cap, `init` lets the gateways only receive.
         let description = format!(
             "version = 2\nnetwork = 'regtest'\noperators = ['operator']\n\
              signers = ['localhost']\nreplicas = ['localhost']\ngateways = ['localhost']\n\
              node.bitcoind = [{{ url = '{}', cookie_file = {} }}]\n\
-             signer.daily_orders_sat.{GATEWAY} = {CAP_SAT}\ngateway.receipts = true\n",
+             signer.daily_orders_sat.{GATEWAY} = {CAP_SAT}\n",
             bitcoind.url(),
             quoted(&bitcoind.cookie_file()),
         );
         let (file, out) = (folder.join("protections.toml"), folder.join("protections"));
         fs::write(&file, description)?;
+        settings.iter().try_for_each(|keys| add_to_configuration(&file, keys))?;
         Launch::new(cli, ["init", &file.display().to_string(), "--out", &out.display().to_string()]).run()?;
         let read = |name: &str, site: &[&str]| {
             let file = out.join("localhost").join(name);
             let mut keys: Table = fs::read_to_string(&file).with_context(|| file.display().to_string())?.parse()?;
             keys.retain(|key, _| !site.contains(&key));
+            if let Some(pins) = keys.get_mut("pins") {
+                *pins = folder.join(PINS).display().to_string().into();
+            }
             anyhow::Ok(keys)
         };
-        Ok(Self { signer: read("signer.toml", &SIGNER_SITE)?, gateway: read("gateway.toml", &GATEWAY_SITE)? })
+        Ok(Self {
+            signer: read("signer.toml", &SIGNER_SITE)?,
+            node: read("node.toml", &NODE_SITE)?,
+            gateway: read("gateway.toml", &GATEWAY_SITE)?,
+            cli: read("cli.toml", &CLI_SITE)?,
+        })
     }
 }

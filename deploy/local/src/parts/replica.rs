@@ -6,12 +6,12 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use holdfast_proto::pki::Issued;
 use rustix::process::Signal;
 
 use crate::{
-    files::quoted,
+    files::{add_to_configuration, quoted},
     front::Front,
     host::Host,
     ports::Port,
@@ -52,13 +52,14 @@ pub(crate) struct Blueprint<'a> {
     pub bitcoinds: &'a str,
     pub signers: &'a [Signer],
     pub fronts: &'a [Front],
-    pub tables: &'a str,
+    /// Its protections, and the test's own settings.
+    pub keys: &'a toml::Table,
 }
 
 impl Replica {
     /// Writes the configuration into `<folder>/<name>`. [`Replica::start`] runs it.
     pub(crate) fn create(blueprint: &Blueprint<'_>, host: Host) -> Result<Self> {
-        let Blueprint { name, folder, logs, programs, identity, postgres, bitcoinds, signers, fronts, tables } =
+        let Blueprint { name, folder, logs, programs, identity, postgres, bitcoinds, signers, fronts, keys } =
             *blueprint;
         let home = folder.join(name);
         fs::create_dir(&home)?;
@@ -68,13 +69,13 @@ impl Replica {
         let table = if fronts.is_empty() { "" } else { "[fronts]\n" };
         let content = format!(
             "network = \"regtest\"\nalias = \"holdfast\"\n\
-             [tls]\ncertificate = {}\nkey = {}\nca = {}\n\
+             {keys}[tls]\ncertificate = {}\nkey = {}\nca = {}\n\
              [postgres]\nhost = \"127.0.0.1\"\nport = {}\ndatabase = \"{}\"\nuser = \"{}\"\npassword_file = {}\ntls = \"disable\"\n\
              [signer]\nendpoints = {endpoints:?}\n\
              {bitcoinds}\
              [peers]\nannounce = [\"{announced}\"]\n{table}listen = \"{listen}\"\n\
              [api]\nlisten = \"{}\"\n\
-             [health]\nlisten = \"{}\"\n{tables}",
+             [health]\nlisten = \"{}\"\n",
             quoted(&identity.certificate),
             quoted(&identity.key),
             quoted(&identity.ca),
@@ -139,11 +140,7 @@ impl Replica {
 
     /// Replaces the tables `[[bitcoind]]` in its configuration, which it reads when it starts again.
     pub fn use_bitcoinds(&self, tables: &str) -> Result<()> {
-        let mut content = fs::read_to_string(&self.configuration)?;
-        let old = content.find("[[bitcoind]]").zip(content.find("[peers]"));
-        let (start, end) = old.context("the configuration has no bitcoinds before its peers")?;
-        content.replace_range(start..end, tables);
-        Ok(fs::write(&self.configuration, content)?)
+        add_to_configuration(&self.configuration, tables)
     }
 
     pub fn host(&self) -> &Host {

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 use crate::{
     bitcoind::Bitcoind,
     distance::Distance,
-    files::{quoted, random_hex, write_secret},
+    files::{add_to_configuration, quoted, random_hex, write_secret},
     host::Host,
     kernel::has_landlock,
     moto::Moto,
@@ -180,11 +180,11 @@ impl Signer {
         self.process.ready(START, async || web::ready(&self.health()).await).await
     }
 
-    /// Restarts it with a bitcoind of its own. `host` is an address or a name of this machine, with or without `http://`.
+    /// Restarts it with this bitcoind for its watchtower. `host` is an address or a name of this machine, with or without `http://`.
     pub async fn use_bitcoind(&self, bitcoind: &Bitcoind, host: &str) -> Result<()> {
         let (port, cookie) = (bitcoind.rpc_port(), bitcoind.cookie_file());
         let table = format!("[bitcoind]\nurl = \"{host}:{port}\"\nlogin_file = {}\n", quoted(&cookie));
-        fs::write(&self.configuration, format!("{}{table}", self.content))?;
+        add_to_configuration(&self.configuration, &table)?;
         self.stop()?;
         self.start().await
     }

@@ -14,7 +14,7 @@ use crate::gateways::tools::announced;
 async fn charge_lnd_sets_fees_through_takeovers() -> Result<()> {
     let program = env::var("HOLDFAST_CHARGE_LND").unwrap_or_else(|_| "charge-lnd".into());
     Launch::new(&program, ["--help"]).run().context("put charge-lnd on PATH, or name it in HOLDFAST_CHARGE_LND")?;
-    let scene = Scene::with_channels().await?;
+    let scene = Scene::start(Scene::builder().admin_gateways()).await?.open_channels().await?;
     let (gateway, to_alice) = (scene.start_gateway("gateway", "").await?, scene.channel_with(scene.alice()).await?);
     let files = [scene.folder().join("charge.config"), scene.folder().join("admin.macaroon"), gateway.certificate()];
     let [config, macaroon, certificate] = files.map(|file| file.display().to_string());

@@ -25,7 +25,7 @@ const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/gateways/client
 async fn ride_the_lightning_works_through_takeovers() -> Result<()> {
     let program = env::var("HOLDFAST_RTL").context("name Ride The Lightning's rtl.js in HOLDFAST_RTL")?;
     let packages = installed("npm.sh", "playwright");
-    let scene = Scene::with_channels().await?;
+    let scene = Scene::start(Scene::builder().admin_gateways()).await?.open_channels().await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let (home, port, control) = (scene.folder().join("rtl").display().to_string(), Port::lease()?, Port::lease()?);
     fs::create_dir(&home)?;

@@ -86,7 +86,7 @@ async fn beside_lnd() -> Result<()> {
 /// with every backend but PKCS#11.
 pub async fn start() -> Result<(Stage, Gateway)> {
     Kind::Lnd.program()?;
-    let builder = Deployment::builder().protected().custody(Custody::File).replicas(1).counterparties(&[]);
+    let builder = Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[]);
     let scene = Scene::start(builder).await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
     hub.daemon().configure(TUNED)?;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use holdfast_local::{
     Outcome, Probe,
     web::{self, metric},
@@ -13,20 +13,13 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 use super::{get, prometheus::Prometheus};
 
 /// More than the signer allows.
-const FEE_RATE_SAT_PER_VB: f64 = 5_000.0;
+const FEE_RATE_SAT_PER_VB: &str = "5000";
 const SEEN: Duration = Duration::from_secs(30);
 
 pub async fn a_refusal_is_counted_and_fires_an_alert(scene: &Scene, prometheus: &Prometheus) -> Result<()> {
-    let (_, mut client) = scene.leader().await?;
-    let address = client.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
-    let request = v1::SendCoinsRequest {
-        address,
-        amount_sat: Some(100_000),
-        fee_rate_sat_per_vb: Some(FEE_RATE_SAT_PER_VB),
-        ..Default::default()
-    };
-    let refused = client.send_coins(request).await.err().context("the signer signed for a fee beyond its limit")?;
-    ensure!(refused.message().contains("onchain-fee"), "{refused:?}");
+    let address = scene.alice().new_address().await?.to_string();
+    let refused = scene.fails(&["wallet", "send", &address, "100000sat", "--fee-rate", FEE_RATE_SAT_PER_VB]);
+    ensure!(refused.contains("onchain-fee"), "{refused}");
     let text = get(&scene.signer().health(), "/metrics").await?;
     ensure!(metric(&text, "holdfast_signer_refusals_total{rule=\"onchain-fee\"}") == Some(1.0), "{text}");
     let firing = "ALERTS{alertname=\"HoldfastRefusals\",alertstate=\"firing\",rule=\"onchain-fee\"}";

@@ -126,12 +126,11 @@ async fn run(arguments: Arguments) -> Result<()> {
 async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
     if [Part::Payments, Part::Calls, Part::Takeovers].into_iter().any(|part| arguments.wants(part)) {
         let mut builder = Deployment::builder().replicas(2).counterparties(&network::NAMES);
-        builder = builder.in_memory(&network::IN_MEMORY).node_tables(network::TABLES).progress(say);
+        builder = builder.in_memory(&network::IN_MEMORY).settings(network::SETTINGS).progress(say);
         if let Some(folder) = &arguments.folder {
             builder = builder.folder(folder);
         }
         let deployment = builder.start().await?;
-        deployment.lift_allowance().await?;
         let measured = measure(&deployment, arguments, report).await;
         deployment.explain(measured)?;
     }

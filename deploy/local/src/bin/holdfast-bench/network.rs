@@ -16,8 +16,9 @@ pub const PAYER: [&str; 1] = [NAMES[0]];
 /// All but the ordinary node, because the benchmark must not measure their disks.
 pub const IN_MEMORY: [&str; 4] = ["payer", "peer-2", "peer-3", "peer-4"];
 /// Allows a few peers to open many channels, and one to push half of its channel to us.
-pub const TABLES: &str = "[channels]\nmax_push_sat = 100000000\nmax_channels = 100000\nmax_channels_per_peer = 100000\n\
-                          max_opens_per_hour = 100000\nmax_opens_per_hour_per_peer = 100000\n";
+pub const SETTINGS: &str = "signer.rules.channel_places = 10000\n\
+                            [node.channels]\nmax_push_sat = 100000000\nmax_channels = 100000\nmax_channels_per_peer = 100000\n\
+                            max_opens_per_hour = 100000\nmax_opens_per_hour_per_peer = 100000\n";
 const BASELINE: &str = "ordinary";
 
 /// Capacity of the payer's two channels for payments. Each side gets half.
@@ -33,8 +34,8 @@ const SETTLE: Duration = Duration::from_secs(300);
 pub struct Network<'a> {
     pub deployment: &'a Deployment,
     pub ours: PublicKey,
-    /// Signs an order for each payment. Without it, the daily allowance must be lifted.
-    pub orders: Option<Credentials>,
+    /// Signs an order for each payment.
+    pub orders: Credentials,
     channels: usize,
 }
 
@@ -43,7 +44,7 @@ impl<'a> Network<'a> {
     /// ordinary node, if there is one.
     pub async fn set_up(deployment: &'a Deployment, most: usize) -> Result<Self> {
         let ours = deployment.node_id().await?;
-        let network = Self { deployment, ours, orders: None, channels: 1 };
+        let network = Self { deployment, ours, orders: credentials(deployment)?, channels: 1 };
         network.fund(most).await?;
         network.introduce().await?;
         let (leader, _) = deployment.leader().await?;
@@ -61,8 +62,7 @@ impl<'a> Network<'a> {
 
     /// Continues with a saved deployment that has this many channels.
     pub async fn resume(deployment: &'a Deployment, channels: usize) -> Result<Self> {
-        let Issued { certificate, key, ca, .. } = deployment.operator().credentials();
-        let orders = Some(Credentials::load(certificate, key, ca)?);
+        let orders = credentials(deployment)?;
         let network = Self { deployment, ours: deployment.node_id().await?, orders, channels };
         network.introduce().await?;
         network.usable().await?;
@@ -184,6 +184,11 @@ impl<'a> Network<'a> {
             .await?;
         self.deployment.mine(1).await
     }
+}
+
+fn credentials(deployment: &Deployment) -> Result<Credentials> {
+    let Issued { certificate, key, ca, .. } = deployment.operator().credentials();
+    Ok(Credentials::load(certificate, key, ca)?)
 }
 
 /// Opens an unannounced channel, because ldk-node allows all of its capacity to be in flight.

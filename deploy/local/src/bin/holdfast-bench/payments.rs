@@ -173,17 +173,17 @@ impl<'a> Lane<'a> {
                 keysend(self.network.baseline(), payer.node_id(), amount_msat).await
             }
             (Direction::Sent, Measured::Ours) => {
-                let node_id = payer.node_id().to_string();
-                let mut request =
-                    v1::SendKeysendRequest { node_id, amount_msat: amount_msat.cast_signed(), ..Default::default() };
-                if let Some(operator) = &self.network.orders {
-                    let mut preimage = [0; 32];
-                    getrandom::fill(&mut preimage).map_err(|error| anyhow!("randomness: {error}"))?;
-                    let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
-                    let what = bill.and_then(|bill| bill.order(Some(amount_msat), None)).context("an order")?;
-                    request.order = holdfast_orders::sign(operator, &self.network.ours.serialize(), LIFETIME, what)?;
-                    request.preimage = hex::encode(preimage);
-                }
+                let mut preimage = [0; 32];
+                getrandom::fill(&mut preimage).map_err(|error| anyhow!("randomness: {error}"))?;
+                let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
+                let what = bill.and_then(|bill| bill.order(Some(amount_msat), None)).context("an order")?;
+                let request = v1::SendKeysendRequest {
+                    node_id: payer.node_id().to_string(),
+                    amount_msat: amount_msat.cast_signed(),
+                    order: holdfast_orders::sign(&self.network.orders, &self.network.ours.serialize(), LIFETIME, what)?,
+                    preimage: hex::encode(preimage),
+                    ..Default::default()
+                };
                 let payment = client.send_keysend(request).await?.into_inner();
                 match payment.status() {
                     PaymentStatus::Succeeded => Ok(()),

@@ -82,7 +82,7 @@ pub async fn measure(time: Duration) -> Result<Vec<Setup>> {
             let round_trip = distance.unwrap_or_default();
             say(&format!("{}, {round_trip:?} between the parts", guard.name()));
             let builder = guard.builder().counterparties(&network::PAYER).in_memory(&network::PAYER);
-            let builder = builder.node_tables(network::TABLES);
+            let builder = builder.settings(network::SETTINGS);
             let deployment = match distance {
                 Some(distance) => builder.distance(distance).start().await?,
                 None => builder.start().await?,

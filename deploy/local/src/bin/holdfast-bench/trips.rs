@@ -50,9 +50,8 @@ pub async fn measure() -> Result<Vec<Trips>> {
 async fn latencies(signer: Duration, postgres: Duration) -> Result<Vec<Duration>> {
     say(&format!("the signer is {signer:?} away, Postgres {postgres:?}"));
     let builder = Deployment::builder().replicas(1).custody(Custody::File).distances(signer, postgres);
-    let builder = builder.counterparties(&network::PAYER).in_memory(&network::PAYER).node_tables(network::TABLES);
+    let builder = builder.counterparties(&network::PAYER).in_memory(&network::PAYER).settings(network::SETTINGS);
     let deployment = builder.start().await?;
-    deployment.lift_allowance().await?;
     let measured = medians(&deployment).await;
     deployment.explain(measured)
 }

@@ -59,6 +59,7 @@ async fn run(arguments: Arguments) -> anyhow::Result<()> {
         .bitcoinds(2)
         .counterparties(&["alice", "bob"])
         .default_allowance()
+        .admin_gateways()
         .progress(say);
     if let Some(folder) = arguments.folder {
         builder = builder.folder(folder);

@@ -17,6 +17,8 @@ use tokio::{
 use crate::narrator::{detail, progress, progress_done, sat, say};
 
 const CAPACITY_SAT: u64 = 2_000_000;
+/// The watchtower could close both channels with this, and claim all payments in flight.
+const RESERVE_SAT: u64 = 5_000_000;
 const FIRST_PAYMENT_MSAT: u64 = 150_000_000;
 const DEADLINE: Duration = Duration::from_secs(60);
 
@@ -24,7 +26,8 @@ pub async fn tell(deployment: &Deployment, seconds: u64) -> Result<()> {
     let (alice, bob) = (deployment.counterparty("alice"), deployment.counterparty("bob"));
     introduce(deployment).await?;
 
-    say("every node gets coins, and we open channels");
+    say("every node and our watchtower get coins, and we open channels");
+    deployment.fill_reserve(Amount::from_sat(RESERVE_SAT)).await?;
     deployment.fund_all(2, Amount::from_sat(3_000_000)).await?;
     for counterparty in [alice, bob] {
         deployment.open_channel_to(counterparty, CAPACITY_SAT).await?;
@@ -135,10 +138,11 @@ async fn introduce(deployment: &Deployment) -> Result<()> {
     detail(&format!("{} leads in term {}", info.replica, info.term));
     let signers: Vec<_> = deployment.signers().iter().map(Signer::name).collect();
     detail(&format!("{} sign for it over mTLS, and share a record of what they have signed", signers.join(" and ")));
+    detail("it has the protections that `holdfast init` writes: a loss bound, a watchtower, roles and pins");
     let fronts: Vec<_> = deployment.fronts().iter().map(Front::name).collect();
     detail(&format!("{} hold its connections to peers, and no key of the node", fronts.join(" and ")));
     let bitcoinds: Vec<_> = deployment.bitcoinds().iter().map(|bitcoind| bitcoind.process().name()).collect();
-    detail(&format!("{} show it the chain; a third bitcoind mines, and serves alice and bob", bitcoinds.join(" and ")));
+    detail(&format!("{} show it the chain; a third bitcoind mines, and serves all others", bitcoinds.join(" and ")));
     for counterparty in deployment.counterparties() {
         detail(&format!("{} is {}", counterparty.name(), counterparty.node_id()));
     }

@@ -102,7 +102,7 @@ async fn span(name: &'static str, work: impl Future<Output = Result<()>>) -> Res
 
 /// Over a connection of their own, as from a shop.
 async fn invoices(network: &Network<'_>) -> Result<()> {
-    let operator = network.orders.as_ref().context("the operator's key")?;
+    let operator = &network.orders;
     let client = Client::new(tls::connect_lazy(&network.deployment.leader().await?.0.api(), operator, Role::Replica));
     let invoice = |_| {
         let request = v1::CreateInvoiceRequest { amount_msat: Some(2_000_000), ..Default::default() };
@@ -116,7 +116,7 @@ async fn invoices(network: &Network<'_>) -> Result<()> {
 async fn withdraw(network: &Network<'_>, mut client: Client) -> Result<()> {
     let address = network.payer().new_address().await?.to_string();
     let payout = holdfast_orders::payout(&address, WITHDRAWAL_SAT).context("the payer's address")?;
-    let operator = network.orders.as_ref().context("the operator's key")?;
+    let operator = &network.orders;
     let order = holdfast_orders::sign(operator, &network.ours.serialize(), LIFETIME, payout)?;
     let amount_sat = Some(signed(WITHDRAWAL_SAT));
     client.send_coins(v1::SendCoinsRequest { address, amount_sat, order, ..Default::default() }).await?;

@@ -29,9 +29,7 @@ use crate::{
 const PEERS: [&str; 10] =
     ["payer", "peer-2", "peer-3", "peer-4", "peer-5", "peer-6", "peer-7", "peer-8", "peer-9", "peer-10"];
 /// Raise it when the generator changes, so that older nodes in the cache are not used.
-const EDITION: u32 = 2;
-/// Each channel takes a part of the signer's bound. The one that `holdfast init` writes holds about 40 of these.
-const BOUND_SAT: u64 = 1_000_000_000;
+const EDITION: u32 = 3;
 /// As many as a new leader may have to replay.
 const FULL_BLOCKS: u32 = 50;
 /// The node watches a deposit for this many blocks.
@@ -106,12 +104,7 @@ pub async fn measure(size: Size, arguments: &Arguments) -> Result<Aged> {
 
 fn builder(size: Size) -> Builder {
     let peers = &PEERS[..size.channels().min(PEERS.len())];
-    Deployment::builder()
-        .bounded_by(BOUND_SAT)
-        .counterparties(peers)
-        .in_memory(peers)
-        .without_gossip()
-        .node_tables(network::TABLES)
+    Deployment::builder().counterparties(peers).in_memory(peers).without_gossip().settings(network::SETTINGS)
 }
 
 async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
