@@ -4,13 +4,18 @@ use std::{fs::OpenOptions, io::Write, os::unix::fs::OpenOptionsExt, time::Durati
 
 use anyhow::Result;
 use holdfast_local::{Deployment, Front, Gateway, Replica, Signer, process::Process};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    time::{MissedTickBehavior, interval},
+};
 
 use crate::narrator::{detail, say};
 
 /// Prints commands to try, and keeps the deployment running until Ctrl-C. Restarts programs that end, as systemd or
 /// Kubernetes would, and mines a block every 20 seconds.
 pub async fn keep_running(deployment: &Deployment) -> Result<()> {
+    // One listener for the whole time, or a Ctrl-C between two rounds would be lost.
+    let mut interrupts = signal(SignalKind::interrupt())?;
     let gateway = &deployment.start_gateway("gateway", "").await?;
     start_again(deployment, gateway)?;
     // The commands include `kill -9`, which can destroy a SoftHSM token while its signer logs in.
@@ -23,7 +28,7 @@ pub async fn keep_running(deployment: &Deployment) -> Result<()> {
     let mut watch = interval(Duration::from_secs(2));
     loop {
         tokio::select! {
-            _ = tokio::signal::ctrl_c() => break,
+            _ = interrupts.recv() => break,
             _ = blocks.tick() => deployment.bitcoind().mine(1).await?,
             _ = watch.tick() => start_again(deployment, gateway)?,
         }
