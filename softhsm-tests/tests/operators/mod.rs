@@ -1,6 +1,7 @@
 //! The interfaces for operators and their programs: errors, events, metrics, the status page and the API's clients.
 
 mod bursts;
+mod demo;
 mod doctor;
 mod drill;
 mod errors;
@@ -11,3 +12,5 @@ mod ledger;
 mod monitoring;
 mod pages;
 mod python_client;
+mod standard;
+mod tutorial;
