@@ -1,7 +1,7 @@
 //! The main network's market for block space, on real bitcoinds: strangers who compete for it, mempools that evict, estimates
 //! that follow, and a miner who takes only what pays.
 
-mod miner;
+pub mod miner;
 
 use std::collections::{HashMap, VecDeque};
 
