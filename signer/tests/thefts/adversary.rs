@@ -8,7 +8,7 @@
 //! - [`game`]: the moves; [`judge`]: counts the coins; [`trial`]: compares that with what the signer has shown;
 //! - [`seeds`]: runs random histories; [`mirrors`]: channels with ourselves;
 //! - [`freedoms`]: what can happen around any move; [`assembly`]: transactions from disguised requests;
-//! - [`random`] and [`exhaustive`] search for thefts; [`honest`] searches for refusals that a peer can cause.
+//! - [`random`], [`exhaustive`] and [`pins`] search for thefts; [`honest`] searches for refusals that a peer can cause.
 
 mod assembly;
 mod exhaustive;
@@ -18,6 +18,7 @@ mod honest;
 mod insider;
 pub(super) mod judge;
 mod mirrors;
+mod pins;
 mod random;
 mod seeds;
 pub(super) mod trial;

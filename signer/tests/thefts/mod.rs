@@ -22,6 +22,7 @@
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
+//! - [`burns`]: pins that would cost a whole sweep to replace;
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
 //! - [`excused`]: the fees and HTLCs that take no room in the bound; [`places`]: their own limits;
@@ -39,6 +40,7 @@ mod archive;
 mod balances;
 mod bound;
 mod breaches;
+mod burns;
 mod chain;
 mod channel;
 mod children;

@@ -8,7 +8,7 @@ use bitcoin::{
 use holdfast_proto::{lightning::htlc_to_wire, signer::v1};
 
 use super::{
-    bound::{BOUND, BTC, bounded, replica},
+    bound::{BOUND, BTC, as_installed, bounded, replica},
     chain::spend,
     channel::{DELAY, nth},
     script::{IN, stopped_by},
@@ -87,6 +87,34 @@ fn he_keeps_a_penalty_out_of_the_blocks_with_a_coin_of_his_own() {
     live.wait_until(live.world.height() + 2);
     let arrived_sat = arrived_sat(&live.world);
     assert!(SAT <= arrived_sat + BOUND, "{arrived_sat}sat of {SAT}sat arrived: {:?}", live.log.last());
+}
+
+/// The same with penalties that he asks for before the watchtower's first round, or after days without one.
+#[test]
+fn he_has_penalties_signed_while_the_watchtower_waits_for_its_bitcoind() {
+    const SAT: u64 = 5 * BTC;
+    for has_had_a_round in [false, true] {
+        let mut world = as_installed();
+        let of = paid_channel(&mut world, 1, SAT);
+        let coins = his_coins(&mut world, DELAY.into(), 30_000);
+        if has_had_a_round {
+            let mut live = watched(world, 20);
+            live.watch();
+            world = live.world;
+            world.move_clock(49);
+        }
+        world.publish(of, THEIRS, 0).unwrap();
+        let decoys: Vec<_> = coins.iter().filter_map(|coin| penalty_with(&world, of, coin.clone(), 0)).collect();
+        let mut live = watched(world, 20);
+        for decoy in decoys {
+            let voiding = spend(decoy.input[1].clone(), vec![]);
+            live.broadcast(decoy);
+            live.mine(vec![voiding]);
+        }
+        live.wait_until(live.world.height() + 2);
+        let arrived_sat = arrived_sat(&live.world);
+        assert!(SAT <= arrived_sat, "{arrived_sat}sat of {SAT}sat arrived: {:?}", live.log.last());
+    }
 }
 
 /// The estimate is far too low. While a penalty is unconfirmed, he can have its output spent, and pin that transaction.

@@ -23,6 +23,7 @@ pub const FREEDOMS: &[(&str, Freedom)] = &[
     ("litter", litter),
     ("evict", evict),
     ("replace", replace),
+    ("pin", pin),
 ];
 
 /// Only one side gets a change, and the other may get one for another HTLC.
@@ -115,6 +116,13 @@ fn litter(game: &Game, dice: &mut u64, planned: Move) -> Vec<Move> {
     let dust = Move::Dust { script, coins: dice.pick(&[1, 70]), sat: dice.pick(&[330, 1_000]) };
     let rival = Act::Rival { back: dice.pick(&[0, 0, 1]), child_sat: dice.pick(&[0, 0, 2_000, BTC / 20]) };
     vec![planned, dice.pick(&[dust, Move::In(of, rival)])]
+}
+
+/// The watchtower has a round against a rival that is expensive to replace, and revoked balances stay as bait.
+fn pin(game: &Game, dice: &mut u64, planned: Move) -> Vec<Move> {
+    let pin = Move::Pin { dice: dice.roll(1 << 30) as u64, fee_sat: dice.pick(&[15_000, 400_000, BTC / 20]) };
+    let bait = Move::In(channel(game, dice, planned), Act::FakeBalances { count: 3, sat: 999 });
+    vec![Move::TakeMatured(false), planned, pin, Move::Watch, Move::DropPins, bait]
 }
 
 fn evict(_: &Game, _: &mut u64, planned: Move) -> Vec<Move> {

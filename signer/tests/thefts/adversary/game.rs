@@ -172,6 +172,14 @@ pub enum Move {
         sat: u64,
     },
     Race(Race),
+    /// Has one sweep signed for outputs of any channels, and pins it with descendants that pay up to this fee.
+    Pin {
+        dice: u64,
+        fee_sat: u64,
+    },
+    DropPins,
+    /// Whether the peers spend revoked balances as soon as they can.
+    TakeMatured(bool),
 }
 
 /// What the thief does whenever the watchtower is about to sign.
@@ -218,6 +226,11 @@ pub enum Act {
     Claim(u64),
     /// Gives the peer as much as the signer allows.
     Drain,
+    /// Spends the anchor of a breach into outputs that look like revoked balances.
+    FakeBalances {
+        count: usize,
+        sat: u64,
+    },
 }
 
 pub struct Game {
@@ -405,6 +418,9 @@ impl Game {
             }
             Move::Race(race) => self.live.racer = Some(Box::new(move |world: &mut World| race.run(world))),
             Move::Reorganise(depth) => self.live.reorganise(depth),
+            Move::Pin { dice, fee_sat } => self.pin(dice, fee_sat)?,
+            Move::DropPins => self.live.drop_pins(),
+            Move::TakeMatured(takes) => self.live.takes_matured = takes,
             Move::Restart => self.live.restart(),
             Move::Hours(hours) => self.trial.move_clock(world, hours),
         }
@@ -475,6 +491,11 @@ impl Game {
                 let done = commit(world, of, OURS, &[vec![Edit::Fail(dropped)], vec![edit; times]].concat(), false);
                 world.channels[of].signed[OURS as usize].extend(replaced.filter(|_| done.is_err()));
                 done?;
+            }
+            Act::FakeBalances { count, sat } => {
+                let coin = self.live.give_him_a_coin();
+                let faking = self.live.world.fake_balances(of, coin, count, sat).ok_or_else(impossible)?;
+                self.live.mine(vec![faking]);
             }
             Act::Drain => {
                 for halvings in 0..9 {
@@ -547,6 +568,24 @@ impl Game {
             child.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
             self.live.broadcast(child);
         }
+        Ok(())
+    }
+
+    fn pin(&mut self, mut dice: u64, fee_sat: u64) -> Result<(), Error> {
+        let mut claims = vec![];
+        for of in 0..self.live.world.channels.len() {
+            let mut free = self.live.world.claimable(of);
+            free.retain(|claim| claim.value.to_sat() >= 330 && !self.live.is_contested(claim.outpoint));
+            for _ in 0..free.len().min(dice.pick(&[0, 1, 1, 1, 1, 2, 8])) {
+                claims.push(free.swap_remove(dice.roll(free.len())));
+            }
+        }
+        if claims.is_empty() {
+            return Err(impossible());
+        }
+        let rival = self.live.world.signed_rival(&claims)?;
+        self.trial.chosen.insert(rival.compute_txid());
+        self.live.pin(rival, fee_sat);
         Ok(())
     }
 

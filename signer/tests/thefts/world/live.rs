@@ -9,7 +9,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use bitcoin::{FeeRate, OutPoint, Transaction, TxOut};
+use bitcoin::{FeeRate, OutPoint, Transaction, TxOut, Txid};
 use holdfast_proto::{error::Error, signer::v1};
 use holdfast_signer::{
     bitcoind::Bitcoind,
@@ -19,6 +19,7 @@ use holdfast_signer::{
 use super::{
     Claims, World, ask,
     defence::{START, bitcoind},
+    pins,
 };
 use crate::thefts::channel::DELAY;
 
@@ -37,6 +38,8 @@ pub struct Live {
     pub claims: Claims,
     /// The peers replace each claim of an HTLC in the mempool, and then their own transaction, until the rescue.
     pub evicts_claims: bool,
+    /// Whether the peers spend a revoked balance as soon as its delay ends. Otherwise, they leave it as bait.
+    pub takes_matured: bool,
     /// What the watchtower and the rescue have done.
     pub log: Vec<String>,
     pub racer: Option<Racer>,
@@ -54,6 +57,10 @@ pub struct Live {
     is_watched: bool,
     /// The signer has a block that the real chain lacks.
     is_forked: bool,
+    /// The rivals that the thief has pinned.
+    pinned: HashSet<Txid>,
+    /// How many coins the thief has got from outside.
+    his_coins: u32,
 }
 
 impl Live {
@@ -64,6 +71,7 @@ impl Live {
             world,
             claims,
             evicts_claims: false,
+            takes_matured: true,
             log,
             racer: None,
             races: 0,
@@ -76,6 +84,8 @@ impl Live {
             market,
             is_watched: false,
             is_forked: false,
+            pinned: HashSet::new(),
+            his_coins: 0,
         };
         live.start_watchtower();
         live
@@ -120,7 +130,9 @@ impl Live {
     }
 
     fn attempt(&mut self, scope: Scope) -> Option<u32> {
-        self.world.take_matured(&mut self.node());
+        if self.takes_matured {
+            self.world.take_matured(&mut self.node());
+        }
         // Reading empty blocks would take most of a search's time, so bitcoind prunes them.
         let unread = self.world.mined.iter().map(|(height, _)| *height).find(|height| *height > self.read);
         self.read = self.world.height();
@@ -172,6 +184,32 @@ impl Live {
         }
     }
 
+    /// Broadcasts a rival with descendants that pay up to this fee, and that miners ignore at today's rate.
+    pub fn pin(&mut self, rival: Transaction, fee_sat: u64) {
+        self.pinned.insert(rival.compute_txid());
+        let coin = self.give_him_a_coin();
+        for transaction in pins::pin(rival, coin, fee_sat, self.market.to_sat_per_vb_floor()) {
+            self.broadcast(transaction);
+        }
+    }
+
+    /// All pins leave the mempool, as they do after two weeks at the latest.
+    pub fn drop_pins(&self) {
+        evict(&mut self.node(), |transaction| self.pinned.contains(&transaction.compute_txid()));
+    }
+
+    /// Returns a coin that is older than this chain, so that no block has to pass.
+    pub fn give_him_a_coin(&mut self) -> OutPoint {
+        self.his_coins += 1;
+        let coin = OutPoint { vout: u32::MAX - self.his_coins, ..OutPoint::null() };
+        self.node().coins.insert(coin, (pins::his_coin(), START));
+        coin
+    }
+
+    pub fn is_contested(&self, coin: OutPoint) -> bool {
+        self.node().mempool.iter().flat_map(inputs).any(|spent| spent == coin)
+    }
+
     pub fn reserve_sat(&self) -> u64 {
         let (node, script) = (self.node(), self.world.keys.reserve().script());
         node.coins
@@ -197,7 +235,7 @@ impl Live {
                 Some(self.world.channels[of].signed[side as usize][number].built.trust().txid())
             });
             let closes: HashSet<_> = closes.collect();
-            node.mempool.retain(|claim| !inputs(claim).any(|coin| closes.contains(&coin.txid)));
+            evict(&mut node, |claim| inputs(claim).any(|coin| closes.contains(&coin.txid)));
         }
         let is_unspent = |coin| node.coins.contains_key(&coin) || self.world.output(coin).is_none();
         first.retain(|of| {
@@ -285,6 +323,7 @@ impl Live {
             self.start_watchtower();
         }
         self.evicts_claims = false;
+        self.drop_pins();
         let mut idle = 0;
         loop {
             let reported = self.log.len();
@@ -313,6 +352,18 @@ impl Live {
     fn node(&self) -> MutexGuard<'_, bitcoind::World> {
         self.node.lock().unwrap()
     }
+}
+
+/// Removes these transactions from the mempool, with their descendants.
+fn evict(node: &mut bitcoind::World, is_evicted: impl Fn(&Transaction) -> bool) {
+    let mut gone = HashSet::new();
+    node.mempool.retain(|transaction| {
+        let goes = is_evicted(transaction) || inputs(transaction).any(|coin| gone.contains(&coin.txid));
+        if goes {
+            gone.insert(transaction.compute_txid());
+        }
+        !goes
+    });
 }
 
 fn inputs(transaction: &Transaction) -> impl Iterator<Item = OutPoint> {

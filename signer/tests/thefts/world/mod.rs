@@ -5,7 +5,8 @@
 //!
 //! - this file: the signer and its channels; [`onchain`]: blocks, closes and claims; [`calls`]: all other calls;
 //! - [`operators`]: the clock, restarts, pauses and lost records; [`relay`]: repeats the chain on a real bitcoind;
-//! - [`live`]: a chain that stops for no alarm, with a watchtower and a fee market; [`spends`]: transactions for it.
+//! - [`live`]: a chain that stops for no alarm, with a watchtower and a fee market; [`spends`]: transactions for it;
+//! - [`pins`]: rivals that are expensive to replace.
 
 mod calls;
 mod defence;
@@ -13,6 +14,7 @@ mod judge;
 mod live;
 mod onchain;
 mod operators;
+pub mod pins;
 mod relay;
 mod spends;
 

@@ -86,6 +86,13 @@ impl Core {
 
     /// Returns how many transactions it has relayed. Afterwards, its chain is as before.
     pub fn repeat(&self, world: &World) -> usize {
+        self.follow(world);
+        self.call("invalidateblock", json!([self.call("getblockhash", json!([HEIGHT]))]));
+        world.defended().count()
+    }
+
+    /// Mines the world's blocks, up to the last one that has a transaction.
+    pub fn follow(&self, world: &World) {
         // No block may equal one of an earlier world, because those are marked as invalid.
         let miner = format!("raw(6a04{:08x})", self.used);
         let mut tip = HEIGHT - 1;
@@ -98,8 +105,6 @@ impl Core {
             self.call("generateblock", json!([miner, block.into_iter().map(serialize_hex).collect::<Vec<_>>()]));
             tip = height;
         }
-        self.call("invalidateblock", json!([self.call("getblockhash", json!([HEIGHT]))]));
-        world.defended().count()
     }
 
     /// A commitment may need its child.
