@@ -4,7 +4,7 @@ use holdfast_proto::signer::v1;
 
 use super::{
     RulesConfig,
-    bound::watch::ExtraFee,
+    bound::bids,
     purses::{self, Limit, sizes::limit_msat},
     spending::{
         Books,
@@ -40,7 +40,7 @@ pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<v1::Limit> {
         if let Some(sat) = rules.daily_repayments_sat {
             add("repayments", sat, used_msat(Limit::Repayments), MIDNIGHT, "rules.daily_repayments_sat");
         }
-        let (most_msat, used_msat) = (ExtraFee::most_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
+        let (most_msat, used_msat) = (bids::budget_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
         add("watchtower-extra-fees", most_msat / 1000, used_msat, "90 days after its last use", BOUND);
     }
     let (today, [fees_sat, deadline_fees_sat]) = (books.today(), daily_limits_sat(rules));

@@ -151,7 +151,7 @@ fn sweep_strays(
             is_confirmed = true;
         }
         for coin in &strays.coins {
-            let done = patiently(args, || on_clean_stack(|| coin.sweep(keys, bitcoind, home, feerate)))?;
+            let done = patiently(args, || on_clean_stack(|| coin.sweep(keys, &config.rules, bitcoind, home, feerate)))?;
             println!("{}: {}sat: {done}", coin.outpoint, coin.value.to_sat());
         }
         if sweeps && args.wait {

@@ -4,6 +4,7 @@ use bitcoin::{Amount, FeeRate, Network, Weight};
 use holdfast_proto::error::Error;
 
 use super::highest_feerate;
+pub use crate::rules::bound::bids::fee;
 use crate::{
     bitcoind::{Bitcoind, Rival},
     rules::RulesConfig,
@@ -61,17 +62,12 @@ impl Bid {
     }
 
     /// Rises by the same factor with each block, so that a wrong estimate costs a few blocks, and not the claim.
-    fn rate(&self) -> FeeRate {
+    pub fn rate(&self) -> FeeRate {
         let Some(left) = self.left.filter(|left| *left < RISING) else { return self.estimate };
         let progress = f64::from(RISING - left.max(PEAK)) / f64::from(RISING - PEAK);
         let [from, to] = [self.estimate, self.highest].map(|rate| rate.to_sat_per_kwu().max(1) as f64);
         FeeRate::from_sat_per_kwu((from * (to / from).powf(progress)).round() as u64)
     }
-}
-
-/// bitcoind counts whole virtual bytes.
-pub fn fee(feerate: FeeRate, weight: Weight) -> Amount {
-    feerate.fee_vb(weight.to_vbytes_ceil()).map_or(Amount::MAX_MONEY, |fee| fee.min(Amount::MAX_MONEY))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use holdfast_proto::error::Error;
 use super::{
     Rescue, Scope,
     bid::{Bid, fee},
-    budget::{Budget, Extra},
+    budget::Terms,
     channel::{Channel, HalfSigned},
     split::{Need, Plan, Shortfall, Split},
     wallet_address,
@@ -26,6 +26,7 @@ use crate::{
     bitcoind::{Found, Rival, Sent},
     guard::Subject,
     keys::NodeKeys,
+    rules::bound::bids::{Spend, usual_rate},
 };
 
 /// Coins that may be spent, and where their change goes.
@@ -161,13 +162,11 @@ impl<'a> Purse<'a> {
         }
         let Some(split) = plan.split else { return Ok(()) };
         let rate = FeeRate::from_sat_per_kwu(split.fee(needs).to_sat() * 250 / split.weight().to_vbytes_ceil());
-        let extra = needs.iter().map(|need| need.extra).max().unwrap_or(Extra::Never);
-        let budget = Budget { usual: Amount::ZERO, extra };
-        let mut sent = self.split(&split, rate, budget)?;
+        let mut sent = self.split(&split, rate, needs)?;
         if sent.is_none() {
             // A replacement must also exceed its rival's own rate, which is huge for the child of an abandoned close.
             for &at in split.inputs.iter().filter(|at| self.coins[**at].is_moving()) {
-                sent = self.split(&Split::freeing(at, self.coins[at].output.value), rate, budget)?.or(sent);
+                sent = self.split(&Split::freeing(at, self.coins[at].output.value), rate, needs)?.or(sent);
             }
         }
         if let Some(txid) = sent {
@@ -177,8 +176,9 @@ impl<'a> Purse<'a> {
         Ok(())
     }
 
-    /// Returns the transaction to wait for, unless the bound or bitcoind refuses it.
-    fn split(&self, split: &Split, rate: FeeRate, budget: Budget) -> Result<Option<Txid>, Error> {
+    /// Returns the transaction to wait for, unless the rules or bitcoind refuse it. If the budget has no room for `rate`, the
+    /// split pays the usual one.
+    fn split(&self, split: &Split, rate: FeeRate, needs: &[Need]) -> Result<Option<Txid>, Error> {
         let coins: Vec<_> = split.inputs.iter().map(|coin| self.coins[*coin].clone()).collect();
         let rivals = self.rescue.bitcoind.rivals(&coins.iter().map(|coin| coin.outpoint).collect::<Vec<_>>())?;
         let rivals: HashMap<_, _> = rivals.into_values().map(|rival| (rival.txid, rival)).collect();
@@ -199,14 +199,20 @@ impl<'a> Purse<'a> {
         let txid = transaction.compute_txid();
         let fee = value - transaction.output.iter().map(|output| output.value).sum();
         let mut funded = Funded { coins, fee, ..Funded::from(transaction) };
-        if !self.rescue.affords(&funded, budget, false) {
-            return Ok(None);
+        let Rescue { guard, bitcoind, rules, .. } = self.rescue;
+        let estimate = needs.first().map_or(FeeRate::BROADCAST_MIN, |need| need.bid.estimate);
+        let terms =
+            Terms { spend: Spend::Split { weight }, may_use_budget: needs.iter().any(|need| need.may_use_budget) };
+        let sent = self.rescue.pay(&mut funded, estimate, terms, |funded| {
+            guard.with_priority(|| guard.enter(self.rescue.entry("split-coins", txid, Subject::default())));
+            self.sign(funded)?;
+            bitcoind.send(&funded.transaction)
+        })?;
+        let usual = usual_rate(rules, estimate);
+        match sent {
+            None if rate > usual => self.split(split, usual, needs),
+            sent => Ok((sent == Some(Sent::Accepted)).then_some(txid)),
         }
-        self.rescue
-            .guard
-            .with_priority(|| self.rescue.guard.enter(self.rescue.entry("split-coins", txid, Subject::default())));
-        self.sign(&mut funded)?;
-        Ok((self.rescue.bitcoind.send(&funded.transaction)? == Sent::Accepted).then_some(txid))
     }
 
     /// Adds coins and change, so that the transaction pays the bid, or as much of it as the coins allow. The other

@@ -10,7 +10,7 @@
 //! - [`deadlines`]: when money is lost, and when the watchtower acts; [`outlook`]: the remaining tasks;
 //! - [`round`]: puts the tasks into transactions; [`publish`]: signs and sends them;
 //! - [`bid`]: their fees; [`coins`]: pays for those that cannot pay their own; [`reserve`]: the watchtower's coins;
-//! - [`split`]: gives each transaction coins of its own; [`budget`]: keeps all fees inside the bound;
+//! - [`split`]: gives each transaction coins of its own; [`budget`]: has the rules check each fee;
 //! - [`strays`]: finds the coins of closed channels that the guard does not know; [`rehearsal`]: checks a close in advance.
 
 mod bid;

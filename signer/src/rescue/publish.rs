@@ -16,7 +16,7 @@ use lightning::ln::chan_utils::{
 use super::{
     Rescue, Scope,
     bid::Bid,
-    budget::Budget,
+    budget::Terms,
     channel::{Channel, HalfSigned},
     claims::{self, Claim, Key, OurHtlc},
     coins::{Funded, Parent, Purse},
@@ -37,6 +37,8 @@ pub(super) struct Publisher<'a> {
     pub rescue: &'a Rescue<'a>,
     pub purse: Purse<'a>,
     pub is_guard_away: bool,
+    /// The height of the newest block.
+    pub height: u32,
 }
 
 /// One signature, as the rules and the journal see it.
@@ -75,20 +77,20 @@ impl Publisher<'_> {
                 refused => Outcome::Stuck(format!("{refused}; {why}")),
             });
         };
-        if let Some(outcome) = self.yields(bid, &child, self.rescue.budget_of_close(channel, newest, bid)) {
-            return Ok(outcome);
-        }
-        let step = Some(Step::SignAnchor { funding, txid: Bytes(anchor.txid.to_byte_array()) });
-        self.permit(&child.transaction, &[Request { channel, call: "sign-holder-anchor", number: None, step }])?;
-        let signature = channel.keys.sign_anchor(&channel.parameters, &child.transaction, 0)?;
-        let key = &channel.parameters.holder_pubkeys.funding_pubkey;
-        child.transaction.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
-        self.purse.sign(&mut child)?;
-        let sent = self.rescue.bitcoind.send_both(&commitment, &child.transaction)?;
-        if sent == Sent::Accepted {
+        let terms = self.rescue.terms_of_close(channel, newest);
+        let outcome = self.offer(anchor.txid, bid, &mut child, terms, |child| {
+            let step = Some(Step::SignAnchor { funding, txid: Bytes(anchor.txid.to_byte_array()) });
+            self.permit(&child.transaction, &[Request { channel, call: "sign-holder-anchor", number: None, step }])?;
+            let signature = channel.keys.sign_anchor(&channel.parameters, &child.transaction, 0)?;
+            let key = &channel.parameters.holder_pubkeys.funding_pubkey;
+            child.transaction.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
+            self.purse.sign(child)?;
+            self.rescue.bitcoind.send_both(&commitment, &child.transaction)
+        })?;
+        if matches!(outcome, Outcome::Published(_)) {
             self.purse.spend(&child);
         }
-        Ok(outcome(&commitment, sent))
+        Ok(outcome)
     }
 
     /// A replica could revoke or replace the planned commitment in every round. So one decision finds the newest one and
@@ -134,20 +136,29 @@ impl Publisher<'_> {
         bid: &Bid,
     ) -> Result<Outcome, Error> {
         let transaction = unsigned(channel, claim.outpoint, payment);
-        let mut funded = match channel.has_anchors() {
-            false => Funded::from(transaction),
-            true => {
-                let Some(funded) = self.purse.fund(transaction, vec![claim.output.clone()], None, bid) else {
-                    return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
-                };
-                if let Some(outcome) =
-                    self.yields(bid, &funded, self.rescue.budget_of_second_level(channel, claim, bid))
-                {
-                    return Ok(outcome);
-                }
-                funded
-            }
+        let publish = |funded: &mut Funded| self.send_second_level(channel, claim, payment, funded);
+        if !channel.has_anchors() {
+            // The peer's signature has fixed the fee.
+            return Ok(outcome(transaction.compute_txid(), publish(&mut Funded::from(transaction))?));
+        }
+        let Some(mut funded) = self.purse.fund(transaction, vec![claim.output.clone()], None, bid) else {
+            return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
         };
+        let terms = self.rescue.terms_of_second_level(channel, claim);
+        let outcome = self.offer(funded.transaction.compute_txid(), bid, &mut funded, terms, publish)?;
+        if matches!(outcome, Outcome::Published(_)) {
+            self.purse.spend(&funded);
+        }
+        Ok(outcome)
+    }
+
+    fn send_second_level(
+        &self,
+        channel: &Channel,
+        claim: &Claim,
+        payment: &OurHtlc,
+        funded: &mut Funded,
+    ) -> Result<Sent, Error> {
         funded.transaction.input.iter_mut().for_each(|input| input.witness.clear());
 
         let OurHtlc { number, feerate_sat_per_kw, .. } = *payment;
@@ -161,12 +172,8 @@ impl Publisher<'_> {
         let checked = channel.keys.second_level(&channel.parameters, &request)?;
         self.permit(transaction, &[Request { channel, call: "sign-holder-htlc", number: Some(number.get()), step }])?;
         funded.transaction.input[0].witness = witness(channel, payment, &channel.keys.sign_second_level(&checked)?);
-        self.purse.sign(&mut funded)?;
-        let outcome = self.send(&funded.transaction)?;
-        if matches!(outcome, Outcome::Published(_)) {
-            self.purse.spend(&funded);
-        }
-        Ok(outcome)
+        self.purse.sign(funded)?;
+        self.rescue.bitcoind.send(&funded.transaction)
     }
 
     /// Sweeps outputs that need no signature but ours. They pay their own fee.
@@ -175,18 +182,18 @@ impl Publisher<'_> {
         let mut transaction = claims::sweep(&claims.iter().map(|(_, claim)| *claim).collect::<Vec<_>>(), home);
         let (weight, all) = (transaction.weight(), transaction.output[0].value);
         let fee = bid.fee(weight).min(all.checked_sub(home.minimal_non_dust()).unwrap_or(Amount::ZERO));
-        let mut funded = Funded::from(transaction.clone());
-        funded.fee = fee;
-        if let Some(outcome) = self.yields(bid, &funded, self.rescue.budget_of_sweep(claims, weight, bid)) {
-            return Ok(outcome);
-        }
         transaction.output[0].value = all - fee;
-        let requests: Vec<_> = claims.iter().map(|(channel, claim)| request(channel, claim)).collect();
-        self.permit(&transaction, &requests)?;
-        for (input, (channel, claim)) in claims.iter().enumerate() {
-            transaction.input[input].witness = self.sign(channel, claim, &transaction, input)?;
-        }
-        self.send(&transaction)
+        let mut funded = Funded::from(transaction);
+        funded.fee = fee;
+        let terms = self.rescue.terms_of_sweep(claims, self.height);
+        self.offer(funded.transaction.compute_txid(), bid, &mut funded, terms, |Funded { transaction, .. }| {
+            let requests: Vec<_> = claims.iter().map(|(channel, claim)| request(channel, claim)).collect();
+            self.permit(transaction, &requests)?;
+            for (input, (channel, claim)) in claims.iter().enumerate() {
+                transaction.input[input].witness = self.sign(channel, claim, transaction, input)?;
+            }
+            self.rescue.bitcoind.send(transaction)
+        })
     }
 
     fn sign(
@@ -240,15 +247,25 @@ impl Publisher<'_> {
         })
     }
 
-    /// The outcome, if this transaction is not to be published.
-    fn yields(&self, bid: &Bid, funded: &Funded, budget: Budget) -> Option<Outcome> {
+    /// Calls `publish`, unless a rival pays enough or the rules refuse the fee. The outcome names `txid`.
+    fn offer(
+        &self,
+        txid: Txid,
+        bid: &Bid,
+        funded: &mut Funded,
+        terms: Terms,
+        publish: impl FnOnce(&mut Funded) -> Result<Sent, Error>,
+    ) -> Result<Outcome, Error> {
         let why = match bid.rival {
-            Some(_) if bid.is_met(funded.weight) => return Some(Outcome::InMempool),
+            Some(_) if bid.is_met(funded.weight) => return Ok(Outcome::InMempool),
             Some(rival) if funded.fee <= rival.fees => "we can pay",
-            _ if self.rescue.affords(funded, budget, bid.rival.is_some()) => return None,
-            _ => "the bound has room for: raise rules.max_daily_loss_sat",
+            _ => match self.rescue.pay(funded, bid.estimate, terms, publish)? {
+                Some(sent) => return Ok(outcome(txid, sent)),
+                None if self.is_guard_away => "we may pay without the guard: bring its database back",
+                None => "the bound has room for: raise rules.max_daily_loss_sat",
+            },
         };
-        Some(Outcome::Stuck(match bid.rival {
+        Ok(Outcome::Stuck(match bid.rival {
             None => format!("its fee of {}sat is more than {why}", funded.fee.to_sat()),
             Some(rival) => {
                 let (txid, rate) = (rival.txid, rival.feerate.to_sat_per_vb_floor());
@@ -258,7 +275,7 @@ impl Publisher<'_> {
     }
 
     fn send(&self, transaction: &Transaction) -> Result<Outcome, Error> {
-        Ok(outcome(transaction, self.rescue.bitcoind.send(transaction)?))
+        Ok(outcome(transaction.compute_txid(), self.rescue.bitcoind.send(transaction)?))
     }
 }
 
@@ -305,9 +322,9 @@ fn witness(channel: &Channel, payment: &OurHtlc, ours: &Signature) -> Witness {
     build_htlc_input_witness(ours, signature, preimage, script, &channel.parameters.channel_type_features)
 }
 
-fn outcome(transaction: &Transaction, sent: Sent) -> Outcome {
+fn outcome(txid: Txid, sent: Sent) -> Outcome {
     match sent {
-        Sent::Accepted => Outcome::Published(transaction.compute_txid()),
-        Sent::Rejected(why) => Outcome::Stuck(format!("bitcoind refuses {}: {why}", transaction.compute_txid())),
+        Sent::Accepted => Outcome::Published(txid),
+        Sent::Rejected(why) => Outcome::Stuck(format!("bitcoind refuses {txid}: {why}")),
     }
 }

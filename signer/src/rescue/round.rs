@@ -22,7 +22,10 @@ use super::{
     publish::Publisher,
     split::Need,
 };
-use crate::{bitcoind::Rival, rules::bound::Bound};
+use crate::{
+    bitcoind::Rival,
+    rules::bound::{Bound, bids::usual_rate},
+};
 
 /// What became of a task in one round.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +78,12 @@ impl Rescue<'_> {
             }
         }
         let mut failure = None;
-        let mut publisher = Publisher { rescue: self, purse: Purse::empty(self), is_guard_away: outlook.is_guard_away };
+        let mut publisher = Publisher {
+            rescue: self,
+            purse: Purse::empty(self),
+            is_guard_away: outlook.is_guard_away,
+            height: outlook.height,
+        };
         self.run(&jobs, &mut publisher, &mut failure, &mut report)?;
         if !paid.is_empty() {
             // Searching the wallet's coins takes minutes, so the other jobs came first.
@@ -150,7 +158,7 @@ impl Rescue<'_> {
                 *failure = Some(error.clone());
             }
             let outcome = outcome.unwrap_or_else(|error| Outcome::Stuck(error.to_string()));
-            if let (Outcome::Published(_), Some(rival)) = (&outcome, bid.rival) {
+            if let (Outcome::Published(_) | Outcome::Underpaid(..), Some(rival)) = (&outcome, bid.rival) {
                 replaced.insert(rival.txid);
             }
             tasks.iter().for_each(|task| report(task, &outcome));
@@ -208,9 +216,18 @@ impl Rescue<'_> {
         }
         // One transaction replaces a rival, which frees the other outputs. It has the fewest that can pay for that.
         for ((_, fees, is_sweep), mut tasks) in contested {
-            tasks.sort_by_key(|task| Reverse(task.worth));
+            let rate = job(&tasks).bid.rate().min(usual_rate(self.rules, estimate));
+            let input = |task: &Task| match &task.work {
+                Work::Claim(claim) if is_sweep => Some(self.input(&task.channel, claim)),
+                _ => None,
+            };
+            let may_join = |task: &Task| input(task).is_none_or(|input| input.may_join(rate));
+            // These may pay with their whole value, so they come first.
+            let is_last_chance = |task: &Task| input(task).is_some_and(|input| input.is_last_chance(outlook.height));
+            tasks.sort_by_cached_key(|task| Reverse((may_join(task), is_last_chance(task), task.worth)));
+            let most_payers = tasks.partition_point(|task| may_join(task)).clamp(1, MOST_INPUTS);
             let (mut payers, mut worth) = (0, Amount::ZERO);
-            while payers < tasks.len().min(MOST_INPUTS) && worth <= fees * 3 {
+            while payers < most_payers && worth <= fees * 3 {
                 worth += tasks[payers].worth;
                 payers += 1;
             }
@@ -256,7 +273,7 @@ impl Job<'_> {
             weight: self.weight(rescue),
             parent,
             since,
-            extra: rescue.extra_for(&self.tasks[0].channel),
+            may_use_budget: rescue.may_use_budget(&self.tasks[0].channel),
         }
     }
 

@@ -9,7 +9,6 @@ use bitcoin::{Amount, FeeRate, Weight};
 
 use super::{
     bid::{Bid, fee},
-    budget::Extra,
     coins::{Coin, INPUT, LEAST_CHANGE, MOST_COINS, Parent},
     outlook::COIN,
 };
@@ -30,8 +29,8 @@ pub struct Need {
     pub parent: Option<Parent>,
     /// The height since which it is due. The oldest get coins first, because peers can keep adding more urgent ones.
     pub since: u32,
-    /// Whether a split for it may cost anything.
-    pub extra: Extra,
+    /// Whether a split for it may cost more than its usual fee.
+    pub may_use_budget: bool,
 }
 
 impl Need {

@@ -18,6 +18,10 @@ use super::{
 use crate::{
     bitcoind::{Bitcoind, Sent},
     keys::{NodeKeys, StrayKey},
+    rules::{
+        RulesConfig,
+        bound::bids::{Fee, Input, Spend},
+    },
 };
 
 /// The seed's confirmed coins outside the wallet.
@@ -61,7 +65,14 @@ impl Stray {
     }
 
     /// Sends it to `home`, unless a transaction in the mempool spends it and pays enough.
-    pub fn sweep(&self, keys: &NodeKeys, bitcoind: &Bitcoind, home: &Script, rate: FeeRate) -> Result<Outcome, Error> {
+    pub fn sweep(
+        &self,
+        keys: &NodeKeys,
+        rules: &RulesConfig,
+        bitcoind: &Bitcoind,
+        home: &Script,
+        rate: FeeRate,
+    ) -> Result<Outcome, Error> {
         if !self.is_worth(rate, home) {
             return Ok(Outcome::Stuck("is too small for this fee rate: try a lower --fee-rate".into()));
         }
@@ -70,7 +81,16 @@ impl Stray {
         if bid.is_met(SWEEP) {
             return Ok(Outcome::InMempool);
         }
-        let transaction = self.signed(keys, home, bid.fee(SWEEP))?;
+        // The coin never matures, so the height does not matter. This sweep runs without the guard, so it has no budget.
+        let inputs = vec![Input { value: self.value, weight: SWEEP, matures_at: None }];
+        let fee = Fee { amount: bid.fee(SWEEP), estimate: rate, spend: Spend::Sweep { inputs, height: 0 } };
+        if fee.check(rules, Amount::ZERO).is_none() {
+            return Ok(Outcome::Stuck(format!(
+                "replacing the transaction that spends it would cost {}sat: wait until that confirms or leaves the mempool",
+                fee.amount.to_sat()
+            )));
+        }
+        let transaction = self.signed(keys, home, fee.amount)?;
         Ok(match bitcoind.send(&transaction)? {
             Sent::Accepted => Outcome::Published(transaction.compute_txid()),
             Sent::Rejected(why) => Outcome::Stuck(format!("bitcoind refuses its sweep: {why}")),

@@ -82,7 +82,7 @@ fn he_pins_a_coin_that_a_rescue_finds_with_the_seed() {
     let (node, client) = world.serve();
     let stray = Strays::search(&world.keys, &client).unwrap().coins.remove(0);
     let wallet = world.keys.wallet().first_change_script();
-    let sweep = || stray.sweep(&world.keys, &client, &wallet, FeeRate::from_sat_per_vb_u32(20)).unwrap();
+    let sweep = || stray.sweep(&world.keys, &world.rules, &client, &wallet, FeeRate::from_sat_per_vb_u32(20)).unwrap();
 
     node.lock().unwrap().coins.insert(outside(2), (his_coin(), 0));
     let cheap = rival(&[(stray.outpoint, value)], wallet.clone());

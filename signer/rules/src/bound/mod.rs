@@ -1,8 +1,10 @@
 //! The loss bound's settings, and its parts beside [the purses](crate::purses) and [the fees](crate::spending::fees).
 //!
-//! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need; [`watch`]: what the watchtower pays;
+//! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need;
+//! - [`watch`]: what a defence costs; [`bids`]: what the watchtower may pay;
 //! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see.
 
+pub mod bids;
 mod former;
 pub mod penalties;
 pub mod quota;

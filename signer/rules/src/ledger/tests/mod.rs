@@ -7,6 +7,7 @@
 //! - [`amounts`], [`updates`], [`queries`], [`grants`], [`steps`]: tables of edge cases, most in the notation of [`sketch`].
 
 mod amounts;
+mod bids;
 mod cases;
 mod grants;
 mod honest;
