@@ -62,7 +62,7 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let custody = on_clean_stack(|| custody::open(&config.custody, config.network, &config.data_dir, &node_id))?;
     let core =
         on_clean_stack(|| open_with(&config, &node_id, Arc::clone(&custody)))?.with_credentials(credentials.clone());
-    let core = core.with_setup(&config, &confined)?;
+    let core = core.with_watchtower(config.bitcoind.is_some()).with_setup(&config, &confined)?;
     core.listen_first(holdfast_proto::absence::LONGEST_WAIT);
     runtime::Builder::new_multi_thread()
         .enable_all()

@@ -72,6 +72,7 @@ pub struct SignerCore {
     pub(super) restart: Option<(Restart, Rehearsal)>,
     /// Set if it has a watchtower.
     pub(super) defence: OnceLock<Rehearsal>,
+    pub(super) has_watchtower: bool,
     channels: Channels,
     leader: Mutex<Heard>,
     /// Keyed by the name of the call, so that the log reports each kind of failure once in a while.
@@ -127,6 +128,7 @@ impl SignerCore {
             guard_servers: None,
             restart: None,
             defence: OnceLock::new(),
+            has_watchtower: false,
             channels: Channels::default(),
             leader: Mutex::default(),
             outages: Mutex::default(),
@@ -148,6 +150,12 @@ impl SignerCore {
     /// Limits what these approvers may order in a day.
     pub fn with_daily_orders(self, daily_orders_sat: std::collections::BTreeMap<String, u64>) -> Self {
         self.guard.set_daily_orders(daily_orders_sat);
+        self
+    }
+
+    /// Says whether a watchtower is configured. With a bound, the signer then leaves penalties to it from the first call on.
+    pub fn with_watchtower(mut self, is_configured: bool) -> Self {
+        self.has_watchtower = is_configured;
         self
     }
 

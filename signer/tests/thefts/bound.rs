@@ -31,6 +31,7 @@ pub fn as_installed() -> World {
     let mut world = World::new(None);
     world.rules.daily_repayments_sat = Some(4 * BOUND);
     world.rules.channel_places = Some(32);
+    world.has_watchtower = true;
     set_whole_bound(&mut world, BOUND);
     world
 }

@@ -130,11 +130,11 @@ fn he_waits_for_a_penalty_that_pays_too_little() {
     assert!(arrived_sat(&live.world) > BTC - 20_000, "{:?}", live.log);
 }
 
-/// Not a theft. The watchtower has one round, and then fails.
+/// Not a theft. The watchtower has one round, and then fails. It is that of this signer, or of another.
 #[test]
 fn the_leader_punishes_if_the_watchtower_has_not() {
-    for (blocks, hours) in [(u32::from(DELAY) / 2, 0), (1, 49)] {
-        let mut world = bounded();
+    let half = u32::from(DELAY) / 2;
+    for (mut world, blocks, hours) in [(as_installed(), half, 0), (bounded(), half, 0), (bounded(), 1, 49)] {
         let of = paid_channel(&mut world, 1, BTC);
         let mut live = watched(world, 1);
         live.watch();

@@ -13,7 +13,7 @@ use crate::{
     spending::{Books, approval::DAY_MS},
 };
 
-/// A watchtower counts for this long after its last round. That is more than the signers' clocks may differ.
+/// Another signer's watchtower counts for this long after its last round. That is more than the signers' clocks may differ.
 const SILENCE_MS: u64 = 2 * DAY_MS;
 
 /// Notes that a watchtower has had a round.
@@ -29,9 +29,17 @@ fn watchtower() -> Note<()> {
 }
 
 /// Judges a replica's request to sign for a delayed output of a revoked commitment, or of its second-level transactions.
-pub fn check(books: &dyn Books, keys_id: &[u8; 32], coin: OutPoint, value: Amount) -> Result<(), Refusal> {
+///
+/// A signature never expires, so a signer that `has_watchtower` refuses even while that cannot reach its bitcoind.
+pub fn check(
+    books: &dyn Books,
+    has_watchtower: bool,
+    keys_id: &[u8; 32],
+    coin: OutPoint,
+    value: Amount,
+) -> Result<(), Refusal> {
     let channel = books.channel(keys_id);
-    let is_watched = books.bound().is_some() && watchtower().get(books).is_some();
+    let is_watched = books.bound().is_some() && (has_watchtower || watchtower().get(books).is_some());
     // The records do not tell the age of these.
     let is_unknown = books.check_sound().is_err() || channel.lost || value.to_sat() < WORTH_CLAIMING;
     let delay = channel.fundings.first().map_or(0, |funding| funding.decoded().holder_selected_contest_delay);

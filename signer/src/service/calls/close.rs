@@ -184,7 +184,7 @@ impl<'a> Call<'a> {
         let fee = self.claim(&transaction, input, amount)?;
         let delayed = htlc.is_none().then_some(transaction.input[input].previous_output);
         let turn = move |draft: &mut Draft<'_>| {
-            delayed.map_or(Ok(()), |coin| penalties::check(draft, &of.keys_id, coin, amount))
+            delayed.map_or(Ok(()), |coin| penalties::check(draft, signer.has_watchtower, &of.keys_id, coin, amount))
         };
         Decision::None.and(turn).and(fee).then(move || {
             let keys = &channel.keys;

@@ -256,6 +256,7 @@ impl Game {
         world.rules.max_daily_loss_sat = Some(setup.bound_sat);
         world.rules.defended_fee_rate_sat_per_vb = setup.defended_sat_per_vb as u32;
         world.rules.channel_places = setup.places;
+        world.has_watchtower = true;
         world.daily_orders_sat = setup.cap_sat;
         // The default is for 100 sat/vB.
         world.rules.max_commitment_fee_sat = world.rules.max_commitment_fee_sat * setup.defended_sat_per_vb / 100;

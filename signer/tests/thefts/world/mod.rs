@@ -82,6 +82,8 @@ pub struct World {
     pub rules: RulesConfig,
     /// The most that the operator may order in a day, from the next restart on.
     pub daily_orders_sat: Option<u64>,
+    /// Whether the signer is configured with a bitcoind, from the next restart on.
+    pub has_watchtower: bool,
     pub keys: NodeKeys,
     pub channels: Vec<Open>,
     /// The miner after each block, the newest last.
@@ -179,6 +181,7 @@ impl World {
             signer: None,
             rules: RulesConfig::default(),
             daily_orders_sat: None,
+            has_watchtower: false,
             keys: NodeKeys::new(Zeroizing::new(SEED), Network::Regtest).unwrap(),
             channels: vec![],
             miners: vec![Miner::after(HEIGHT - 1)],

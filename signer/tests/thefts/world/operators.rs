@@ -65,7 +65,7 @@ impl World {
         change(self);
         let (signer, clock) = (core_with(Arc::clone(&self.store), self.rules.clone()), Arc::clone(&self.clock));
         let caps = self.daily_orders_sat.map(|sat| (caller(Role::Operator).name, sat));
-        let signer = signer.with_daily_orders(caps.into_iter().collect());
+        let signer = signer.with_daily_orders(caps.into_iter().collect()).with_watchtower(self.has_watchtower);
         self.signer =
             Some(signer.with_credentials(CREDENTIALS.0[0].clone()).with_clock(move || clock.load(Ordering::SeqCst)));
         ask!(self, announce_term, v1::AnnounceTermRequest { term: 1 }).unwrap();
