@@ -64,6 +64,9 @@ impl Budgets {
     }
 }
 
+/// These words tell an operator that the worst day is no promise.
+pub const ESTIMATE: &str = "an estimate, which assumes a working defence on chain";
+
 impl Loss {
     /// The risk budget and its use. Older signers have one budget for everything.
     pub fn risk_budget(&self) -> Option<(u64, u64)> {

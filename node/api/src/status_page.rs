@@ -290,12 +290,12 @@ fn limits(s: &Snapshot) -> Vec<Card> {
             card("bound in use", limits.used_sat(), limits.is_nearly_used()),
             card("of that, paid today", limits.loss.lost_today_sat, false),
         ],
-        None => vec![card("worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
+        None => vec![card("estimated worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
     };
     if let (Some(_), Some(closing_cost_sat)) = (limits.loss.bound_sat, limits.loss.closing_cost_sat) {
         cards.push(card("closing cost", closing_cost_sat, limits.loss.channel_places.is_none()));
         cards.push(card("capped orders", limits.loss.capped_orders_sat, false));
-        cards.push(card("worst day, with closes and caps", limits.loss.worst_day_sat, false));
+        cards.push(card("estimated worst day, with closes and caps", limits.loss.worst_day_sat, false));
     }
     cards.push(card("daily allowance", limits.daily_allowance_sat, false));
     cards.push(card(

@@ -1,4 +1,4 @@
-//! Counts the money that leaves the node's channels, so that a compromised replica can take no more than its limits.
+//! Counts the money that leaves the node's channels, so that the signer signs no payment beyond its orders and budgets.
 //!
 //! # The idea
 //!

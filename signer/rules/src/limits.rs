@@ -10,7 +10,7 @@ use super::cold::ColdWallet;
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RulesConfig {
-    /// `loss-bound`: the most that what a hijacked replica gets signed in a day may cost.
+    /// `loss-bound`: the daily budget for all that has no order.
     pub max_daily_loss_sat: Option<u64>,
     /// `loss-bound`: how much incoming payments may repay of forwards in a day.
     pub daily_repayments_sat: Option<u64>,
@@ -18,7 +18,7 @@ pub struct RulesConfig {
     pub channel_places: Option<u64>,
     /// `commitment-feerate`: with a bound, the highest fee of a commitment or a close, for each 128 HTLC slots.
     pub max_commitment_fee_sat: u64,
-    /// `loss-bound`: the bound holds while this fee rate is enough to confirm a transaction.
+    /// `loss-bound`: the signer assumes that this fee rate is enough to confirm a transaction.
     pub defended_fee_rate_sat_per_vb: u32,
     /// `loss-bound`: how much memory replicas may fill with records.
     pub max_records_mb: u32,

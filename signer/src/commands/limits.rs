@@ -56,13 +56,13 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             println!("at risk          {}sat", loss.at_risk_sat);
             println!("in use           {}sat", loss.lost_today_sat.saturating_add(loss.at_risk_sat));
         }
-        None => println!("loss bound       none; a hijacked replica can cost about {}sat a day", loss.worst_day_sat),
+        None => println!("loss bound       none"),
     }
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         println!("closing cost     {closing_cost_sat}sat");
         println!("capped orders    {}sat", loss.capped_orders_sat);
     }
-    println!("worst day        {}sat", loss.worst_day_sat);
+    println!("worst day        {}sat: {}", loss.worst_day_sat, holdfast_proto::shares::ESTIMATE);
     if let Some(on_top) = status.on_top_of_worst_day() {
         println!("on top of that   {on_top}");
     }

@@ -208,7 +208,7 @@ impl Metrics {
         registry.register("records_used_percent", "Fullest share of rules.max_records_mb", records_used.clone());
         let ([loss_bound, loss_bound_used], forwards_declined) =
             ([(); 2].map(|()| Gauge::default()), Counter::default());
-        registry.register("loss_bound_sat", "The most that a day with a hijacked replica may cost", loss_bound.clone());
+        registry.register("loss_bound_sat", "Daily budget for all that has no order", loss_bound.clone());
         registry.register("loss_bound_used_sat", "How much of that is in use", loss_bound_used.clone());
         registry.register("forwards_declined", "Forwards that found no room in the bound", forwards_declined.clone());
         let [limits, limits_used] = [(); 2].map(|()| Family::<LimitLabel, Gauge>::default());

@@ -98,9 +98,12 @@ fn the_page_begins_with_health_findings_money_and_limits() {
     limits.loss.worst_day_sat = 950;
     snapshot.watched.limits = Some(limits);
     snapshot.watched.on_top_of_worst_day = "the orders of ann".into();
-    for part in
-        ["with closes and caps</dt><dd>950 ", "closing cost</dt><dd class=\"bad\">50 ", "come the orders of ann"]
-    {
+    for part in [
+        "with closes and caps</dt><dd>950 ",
+        "closing cost</dt><dd class=\"bad\">50 ",
+        "come the orders of ann",
+        "assume a working defence",
+    ] {
         assert!(shown(&snapshot).contains(part), "{part}");
     }
 }

@@ -62,7 +62,7 @@ pub enum Command {
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum LimitsCommand {
-    /// Show what you can still spend today, the worst day, and each limit with its use
+    /// Show what you can still spend today, an estimate of the worst day, and each limit with its use
     Show,
     /// Set the daily allowance, for all signers at once
     Set {

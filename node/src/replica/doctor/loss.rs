@@ -18,7 +18,9 @@ pub(super) fn judge(signers: &[Answer<Info>], balance: &GetBalanceResponse) -> V
     let loss = limits.loss;
     if loss.bound_sat.is_none() {
         let sat = limits.worst_day_sat(Some(balance));
-        return vec![UNBOUNDED.found("signers", format!("no loss bound is set, so the worst day costs {sat}sat"))];
+        return vec![
+            UNBOUNDED.found("signers", format!("no loss bound is set, and the estimated worst day is {sat}sat")),
+        ];
     }
     let mut findings = Vec::new();
     let is_nearly_used = |limit: &&Limit| limit.used_sat > limit.limit_sat / 5 * 4;
@@ -47,7 +49,7 @@ fn row<'a>(info: &'a Info, name: &str) -> Option<&'a Limit> {
 const UNBOUNDED: Check = Check {
     name: "loss-unbounded",
     severity: Risk,
-    risk: "a hijacked replica and its peers can steal, burn or freeze that much",
+    risk: "a hijacked replica and its peers can steal, burn or freeze that much, and more if the defence on chain fails",
     remedy: "set rules.max_daily_loss_sat at every signer: docs/how-to/limits.md",
 };
 const USED: Check = Check {
@@ -71,7 +73,7 @@ const PLACES: Check = Check {
 const REPAYMENTS: Check = Check {
     name: "repayments-unlimited",
     severity: Note,
-    risk: "the bound relies on each incoming payment being real, so a forged chain can cost more than the bound",
+    risk: "the bound relies on each incoming payment being real, so it does not limit what a forged chain costs",
     remedy: "set rules.daily_repayments_sat at every signer, for example to four times the bound",
 };
 

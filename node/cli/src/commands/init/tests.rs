@@ -177,7 +177,8 @@ fn only_a_new_node_limits_channels_and_repayments() {
     let rules = || settings(&folder, "localhost/signer.toml")["rules"].clone();
     let said = init(&folder, &description).unwrap().text;
     assert!(said.contains("11500000sat at a time, and 111500000sat in a day"), "{said}");
-    assert!(said.contains("cost 300472007sat: the bound, 275472000sat to close 32 "), "{said}");
+    assert!(said.contains("is 300472007sat: the bound, 275472000sat to close 32 "), "{said}");
+    assert!(said.contains("an estimate, which assumes a working defence on chain"), "{said}");
 
     // As version 0.5 has left the folder.
     fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();

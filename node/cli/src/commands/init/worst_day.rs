@@ -1,8 +1,8 @@
-//! Tells the operator what the signers' limits let the node do in a day, and what a hijacked replica can cost.
+//! Tells the operator what the signers' limits let the node do in a day, and estimates what an attack costs.
 
 use holdfast_proto::{
     closing::{DEFENDED_SAT_PER_VB, MAX_COMMITMENT_FEE_SAT, Prices},
-    shares::{self, Budgets, DAILY_FEES_SAT},
+    shares::{self, Budgets, DAILY_FEES_SAT, ESTIMATE},
 };
 use toml::{Table, Value};
 
@@ -37,15 +37,15 @@ pub fn notes(settings: &Table) -> Vec<String> {
             let closes_sat = Prices::at(rate.unwrap_or(DEFENDED_SAT_PER_VB)).places_sat(places, fee_sat);
             let sat = bound_sat.saturating_add(closes_sat).saturating_add(caps_sat);
             format!(
-                "a day with a hijacked replica can cost {sat}sat: the bound, {closes_sat}sat to close {places} channels of \
+                "the worst day with a hijacked replica is {sat}sat: the bound, {closes_sat}sat to close {places} channels of \
                  peers, and {caps_sat}sat of capped orders. The closes of your other channels and the watchtower's reserve \
                  come on top: `holdfast signer limits show` adds them"
             )
         }
         None => format!(
-            "a day with a hijacked replica can cost the bound, {caps_sat}sat of capped orders, and all your money in \
+            "the worst day with a hijacked replica is the bound, {caps_sat}sat of capped orders, and all your money in \
              channels until you set rules.channel_places: `holdfast signer limits show` has the sum"
         ),
     };
-    vec![bound, forwards, worst_day]
+    vec![bound, forwards, format!("{worst_day}. This is {ESTIMATE}")]
 }

@@ -16,7 +16,8 @@ pub fn of(status: &GetStatusResponse) -> String {
     }
     sections.push(section("Until midnight UTC, the limits let you spend:", &left_today(status)));
     if let Some(loss) = status.loss {
-        sections.push(section("The estimated cost of a day with a compromised replica:", &worst_day(status, loss)));
+        let title = "The estimated cost of a day with a compromised replica, if the defence on chain works:";
+        sections.push(section(title, &worst_day(status, loss)));
     }
     let row = |Limit { name, limit_sat, used_sat, renews, set_by }: &Limit| json!({ "name": name, "used_sat": used_sat, "limit_sat": limit_sat, "renews": renews, "set_by": set_by });
     let rows: Vec<_> = status.limits.iter().filter(|limit| !limit.is_obsolete()).map(row).collect();

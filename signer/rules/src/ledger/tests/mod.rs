@@ -3,7 +3,7 @@
 //! - [`honest`]: a node and its peers follow BOLT 2, and nothing that they do may cost anything;
 //! - [`search`]: a thief tries everything in small worlds; [`thief`]: and at random in larger ones;
 //! - [`oracle`]: whether the thief has stolen something. It knows nothing of the rules;
-//! - [`cases`]: single thefts, each beside an honest case;
+//! - [`cases`]: single thefts, each beside an honest case; [`bids`]: the fees of the watchtower;
 //! - [`amounts`], [`updates`], [`queries`], [`grants`], [`steps`]: tables of edge cases, most in the notation of [`sketch`].
 
 mod amounts;
