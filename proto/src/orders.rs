@@ -14,7 +14,7 @@ use crate::{
     identity::{Identity, Role},
     quorum::{Ballot, digest},
     signer::v1::{Order, SignedOrder, order::What},
-    tls::Credentials,
+    tls::{Credentials, identity_of},
 };
 
 /// The fee limit that clients order for a withdrawal at the node's own estimate: 500 vB at 300 sat/vB.
@@ -64,6 +64,11 @@ pub fn verify(trusted: &Credentials, signed: &SignedOrder) -> Result<(Identity, 
     }
     let order = Order::decode(signed.order.as_slice()).map_err(|error| error.to_string())?;
     Ok((by, order))
+}
+
+/// Returns the identity in an order's certificate. Unlike [`verify`], this proves nothing.
+pub fn claimed_author(signed: &SignedOrder) -> Option<Identity> {
+    identity_of(&CertificateDer::from(signed.certificates.first()?.as_slice())).ok()
 }
 
 /// The id for the orders of a request with this idempotency key. Equal orders with such an id count once, whoever has

@@ -139,6 +139,11 @@ impl RemoteKeys {
         &self.0.info
     }
 
+    /// Asks the signer to describe itself again. Blocks, and fails if no signer answers.
+    pub fn current_info(&self) -> Result<v1::GetNodeInfoResponse, Error> {
+        self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))
+    }
+
     /// Returns the scripts, other than the node's own, that the signer allows cooperative closes to pay to. Blocks: it
     /// asks the signer each time, because its configuration can change.
     pub fn close_destinations(&self) -> Result<Vec<ScriptBuf>, Error> {
@@ -168,8 +173,7 @@ impl RemoteKeys {
 
     /// Like [`Self::loss`], but fails if no signer answers.
     pub fn try_loss(&self) -> Result<v1::Loss, Error> {
-        let ask = |signer: &dyn Transport| signer.get_node_info(v1::GetNodeInfoRequest {});
-        Ok(self.attempt("get_node_info", ask)?.loss.unwrap_or_default())
+        Ok(self.current_info()?.loss.unwrap_or_default())
     }
 
     /// Returns the operator who has paused signing, if somebody has. Blocks.

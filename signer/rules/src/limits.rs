@@ -14,7 +14,8 @@ pub struct RulesConfig {
     pub max_daily_loss_sat: Option<u64>,
     /// `loss-bound`: how much incoming payments may repay of forwards in a day.
     pub daily_repayments_sat: Option<u64>,
-    /// `loss-bound`: how many channels may be open that nobody has ordered. Each takes one place for each 128 HTLC slots.
+    /// `loss-bound`: how many channels may be open beside those that operators without a cap have ordered.
+    /// Each takes one place for each 128 HTLC slots.
     pub channel_places: Option<u64>,
     /// `commitment-feerate`: with a bound, the highest fee of a commitment or a close, for each 128 HTLC slots.
     pub max_commitment_fee_sat: u64,

@@ -60,6 +60,7 @@ mod kernel;
 mod leftovers;
 mod notes;
 mod old_copy;
+mod opens;
 mod orders;
 mod outcomes;
 mod outlived;

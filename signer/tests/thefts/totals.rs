@@ -3,13 +3,14 @@
 
 use holdfast_orders::terms;
 use holdfast_proto::{
+    Message,
     error::Error,
     quorum::PENDING,
     signer::v1::{self, approve_request, order::What},
 };
 
 use super::{
-    bound::{BTC, replica, set_bound, sign_funding},
+    bound::{BTC, replica, set_bound},
     channel::Htlc,
     quorum::{Treasury, operator, payout},
     script::{IN, OUT, hash_of, stopped_by},
@@ -90,61 +91,6 @@ fn failed_opens_rebalances_and_withdrawals_leave_the_whole_cap() {
         world.order_payment(payment, BTC / 2).unwrap();
     }
     assert_left(&mut world, BTC);
-}
-
-#[test]
-fn he_collects_the_orders_of_failed_opens_and_then_pushes_them_all() {
-    let (mut world, _) = capped();
-    let [first, second, third] = [(); 3].map(|()| pushing(&mut world));
-    [first, second].into_iter().for_each(|of| sign_funding(&world, of).unwrap());
-    stopped_by("balance", sign_funding(&world, third));
-}
-
-/// Returns an ordered, unfunded channel of 1 BTC that gives half to the peer.
-fn pushing(world: &mut World) -> usize {
-    world.show_order(world.signed_terms(terms::open(BTC, BTC / 2 * 1000, None))).unwrap();
-    let of = world.register(world.next_channel(true, true, BTC, 0)).unwrap();
-    world.agree(of, |terms| terms.gives(BTC / 2)).unwrap();
-    of
-}
-
-#[test]
-fn he_has_another_wallet_fund_several_channels_with_the_push_of_one_order() {
-    let (mut world, _) = capped();
-    let first = pushing(&mut world);
-    world.fund(first);
-    world.restart();
-    // The order names the first capacity, and not the second.
-    for sat in [BTC, 2 * BTC] {
-        let of = world.register(world.next_channel(true, true, sat, 0)).unwrap();
-        stopped_by("balance", world.agree(of, |terms| terms.gives(BTC / 2)));
-    }
-}
-
-#[test]
-fn an_open_that_is_refused_or_never_funded_uses_no_push() {
-    let (mut world, _) = capped();
-    world.while_stopped(|world| world.rules.daily_funding_sat = 0);
-    let [_abandoned, refused] = [(); 2].map(|()| pushing(&mut world));
-    stopped_by("funding-max", sign_funding(&world, refused));
-    assert_left(&mut world, BTC);
-}
-
-#[test]
-fn a_push_counts_once_from_its_funding_unless_that_is_replaced() {
-    for is_replaced in [false, true] {
-        let (mut world, _) = capped();
-        let funded = pushing(&mut world);
-        world.restart();
-        (0..2).for_each(|_| sign_funding(&world, funded).unwrap());
-        let mut mined = world.channels[funded].channel.funding.clone();
-        if is_replaced {
-            mined.output[0].script_pubkey = super::wallet::stranger(9);
-        }
-        world.mine(vec![mined]);
-        (0..6).for_each(|_| world.mine(vec![]));
-        assert_left(&mut world, if is_replaced { BTC } else { BTC / 2 });
-    }
 }
 
 #[test]
@@ -288,4 +234,48 @@ fn the_spare_part_of_a_fee_limit_uses_no_cap_and_he_cannot_spend_it_beyond_the_c
     pay(&mut world, of, 1, 2_000).unwrap();
     stopped_by("payment-covered", world.approve(2, BTC / 2, None));
     stopped_by("payment-covered", pay(&mut world, of, 2, 2_000));
+}
+
+#[test]
+fn a_fee_limit_beyond_the_cap_stops_no_payment_whose_reservation_fits() {
+    const SAT: u64 = BTC * 6 / 10;
+    const SPARE_SAT: u64 = 20 * BTC;
+    let (mut world, of) = capped();
+    let begin = |world: &World, payment| {
+        let whole = v1::Payment { payment_hash: hash_of(payment), amount_msat: (SAT + SPARE_SAT) * 1000 };
+        let request = v1::ApproveRequest {
+            term: 1,
+            order: Some(world.signed_payment(payment, SAT + SPARE_SAT)),
+            what: Some(approve_request::What::Payment(whole)),
+            spare_msat: SPARE_SAT * 1000,
+            ..Default::default()
+        };
+        world.signer().approve(&replica(), request).map(drop)
+    };
+    (0..2).for_each(|_| begin(&world, 1).unwrap());
+    stopped_by("order", begin(&world, 2));
+    stopped_by("payment-covered", world.approve(1, BTC + 1, None));
+    stopped_by("payment-covered", pay(&mut world, of, 1, BTC + 1));
+    pay(&mut world, of, 1, SAT).unwrap();
+    assert_left(&mut world, BTC - SAT);
+}
+
+#[test]
+fn an_offer_needs_no_room_in_the_cap_for_the_spare_part_of_its_fee_limit() {
+    let (mut world, of) = capped();
+    stopped_by("order", world.order_offer(BTC));
+    let order = world.orders.borrow().last().unwrap().clone();
+    let Some(What::Offer(offer)) = v1::Order::decode(&order.order[..]).unwrap().what else { panic!("it is no offer") };
+    let request = v1::ApproveRequest {
+        term: 1,
+        order: Some(order),
+        what: Some(approve_request::What::Offer(offer)),
+        spare_msat: FEE_LIMIT_SAT * 1000,
+        ..Default::default()
+    };
+    world.signer().approve(&replica(), request).unwrap();
+    let invoice = Some(PayeesInvoice { payment: 1, sat: BTC, has_expired: false });
+    stopped_by("payment-covered", world.approve_part(1, BTC + FEE_LIMIT_SAT, FEE_LIMIT_SAT - 1, invoice));
+    world.approve_part(1, BTC + FEE_LIMIT_SAT, FEE_LIMIT_SAT, invoice).unwrap();
+    pay(&mut world, of, 1, BTC).unwrap();
 }

@@ -146,18 +146,21 @@ impl Channels {
         Ok(id)
     }
 
-    /// A channel without an order must not take a place that the node has promised to a peer.
+    /// A channel of ours must not take a place that the node has promised to a peer.
     fn check_places(&self, channels: &[NewChannel], wanted: &[v1::OpenChannelRequest]) -> Result<(), Error> {
         let limits = &self.router.close_limits;
         // If no signer answers, the funding waits for one, which then applies its own limit.
-        let loss = self.keys.try_loss().unwrap_or_default();
+        let info = self.keys.current_info().unwrap_or_default();
+        let loss = info.loss.unwrap_or_default();
         let Some(free) = places::free(&loss, &self.manager, limits) else { return Ok(()) };
         let peers_htlcs = |config: &UserConfig| config.channel_handshake_config.our_max_accepted_htlcs;
         let our_htlcs = limits.new_slots(peers_htlcs(&self.manager.get_current_config()));
-        let unordered = channels.iter().zip(wanted).filter(|(_, wanted)| wanted.order.is_empty());
-        let needed: u64 = unordered.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
+        let placed = channels.iter().zip(wanted).filter(|(_, wanted)| places::are_needed(&wanted.order, &info.limits));
+        let needed: u64 = placed.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
         if needed > free {
-            let why = format!("it needs {needed} of rules.channel_places, and {free} are free: sign an order for it");
+            let why = format!(
+                "it needs {needed} of rules.channel_places, and {free} are free: have an operator without a cap order it"
+            );
             return Err(Error::refused("loss-bound", why));
         }
         Ok(())

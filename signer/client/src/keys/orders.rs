@@ -86,12 +86,12 @@ impl RemoteKeys {
 
     /// Whether the signer in use reads the transactions that [`attach_creators`](crate::attach_creators) adds. Blocks.
     pub fn reads_creators(&self) -> Result<bool, Error> {
-        Ok(self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))?.reads_creators)
+        Ok(self.current_info()?.reads_creators)
     }
 
     fn outcomes(&self, request: v1::GetOrderOutcomesRequest) -> Result<v1::GetOrderOutcomesResponse, Error> {
         // A signer that lacks the call would count as unavailable.
-        if !self.attempt("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}))?.tells_outcomes {
+        if !self.current_info()?.tells_outcomes {
             return Ok(v1::GetOrderOutcomesResponse {
                 of_hashes: vec![v1::OrderOutcome::default(); request.payment_hashes.len()],
                 of_orders: vec![v1::OrderOutcome::default(); request.orders.len()],

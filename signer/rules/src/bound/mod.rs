@@ -16,7 +16,7 @@ use holdfast_proto::{closing::Prices, shares::Budgets};
 
 pub use self::{former::Risk, report::report};
 use crate::{
-    Refusal, RulesConfig, closing,
+    Refusal, RulesConfig,
     purses::{self, Limit, sizes},
     spending::Books,
 };
@@ -52,9 +52,8 @@ impl Bound {
     }
 }
 
-/// Counts a channel that the wallet is about to fund. Without an order, its capacity counts as frozen for the day.
-pub fn fund(books: &mut dyn Books, keys_id: &[u8; 32], unordered_msat: u64) -> Result<(), Refusal> {
-    closing::fund(books, keys_id, unordered_msat == 0)?;
+/// Counts the capacity of a new channel that nobody has ordered as frozen for the day.
+pub fn freeze(books: &mut dyn Books, unordered_msat: u64) -> Result<(), Refusal> {
     if books.bound().is_none() {
         return Ok(());
     }

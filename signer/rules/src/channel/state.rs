@@ -49,7 +49,7 @@ pub struct ChannelState {
     pub risk: Risk,
     #[serde(deserialize_with = "or_default")]
     pub closing: Closing,
-    /// The part of our push that an order has yet to pay for, when we fund the channel.
+    /// The part of our push that version 0.6 has signed without counting it. It counts when we fund the channel.
     #[serde(deserialize_with = "or_default")]
     pub unpaid_push_msat: u64,
 }

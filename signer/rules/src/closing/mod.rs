@@ -6,12 +6,14 @@
 //! 1. No commitment has more HTLCs than the channel has [`slots`]. That also limits those without an output.
 //! 2. No commitment or close pays more than a fixed fee, even if the peer pays it. The peer can later send us the same
 //!    money, and then publish the old commitment.
-//! 3. A channel needs an order or [`places`] before any money of ours can enter it.
+//! 3. A channel needs [`places`], or the order of an operator without a cap, before any money of ours can enter it.
 //!
 //! [`cost`] adds up the worst case. None of this draws on a purse, so a peer can hold up only their own channel.
 
 pub mod cost;
 pub mod places;
+
+use std::collections::BTreeSet;
 
 use holdfast_proto::closing::{self, ANCHORS_SAT, DUST_SAT, MOST_HTLCS};
 use serde::{Deserialize, Serialize};
@@ -20,7 +22,7 @@ use self::places::Admission;
 use crate::{
     Refusal, Rule, RulesConfig,
     bound::Bound,
-    channel::{ChannelState, Funding},
+    channel::{ChannelState, Funding, TxId},
     ledger::Money,
     orders::Purpose,
     pass::Pass,
@@ -76,12 +78,23 @@ pub(crate) fn check(books: &mut dyn Books, keys_id: &[u8; 32], next: &mut Channe
 }
 
 /// Admits a channel that we are about to fund.
-pub(crate) fn fund(books: &mut dyn Books, keys_id: &[u8; 32], is_ordered: bool) -> Result<(), Refusal> {
+pub(crate) fn fund(books: &mut dyn Books, keys_id: &[u8; 32], admission: Admission) -> Result<(), Refusal> {
     let mut channel = books.channel(keys_id).clone();
     channel.closing.is_funded = true;
-    places::admit(books, keys_id, &mut channel, if is_ordered { Admission::Exempt } else { Admission::Placed })?;
+    places::admit(books, keys_id, &mut channel, admission)?;
     books.set_channel(*keys_id, channel);
     Ok(())
+}
+
+/// Stops counting the channels that these transactions would have funded, because none of them can confirm any more.
+pub(crate) fn forget_fundings(books: &mut dyn Books, replaced: &BTreeSet<TxId>) {
+    for keys_id in books.channel_ids() {
+        let channel = books.channel(&keys_id);
+        if matches!(&channel.fundings[..], [funding] if replaced.contains(&funding.outpoint.txid)) {
+            let closing = Closing { is_funded: false, admission: None, last_day: None, ..channel.closing };
+            store(books, &keys_id, closing);
+        }
+    }
 }
 
 /// Lets the channels of a guard of version 0.5 or earlier keep their terms.

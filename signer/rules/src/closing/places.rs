@@ -1,4 +1,4 @@
-//! `rules.channel_places`: limits the channels that nobody has ordered.
+//! `rules.channel_places`: limits all channels but those that an operator without a cap has ordered.
 //!
 //! A channel takes its places when we fund it, or with its first HTLC. Until then it holds nothing but the peer's gifts, so
 //! a stranger who only asks for channels takes none. A closed channel keeps its places until midnight.
@@ -23,9 +23,9 @@ const UNFUNDED_DAYS: u64 = 14;
 
 /// Why a channel may hold money of ours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Admission {
+pub(crate) enum Admission {
     Placed,
-    /// An operator has ordered or passed it, or it is older than the limit. Its cost comes on top of the places.
+    /// An operator without a cap has ordered or passed it, or it is older than the limit. Its cost comes on top.
     Exempt,
 }
 
@@ -70,7 +70,10 @@ fn obstacle(books: &dyn Books, keys_id: &[u8; 32], channel: &ChannelState, wante
     let free = limit.saturating_sub(taken(books, bound));
     let needed = needed(bound, keys_id, channel);
     (needed > free).then(|| {
-        format!("nobody has ordered the channel, so it needs {needed} of the {limit} rules.channel_places, and {free} are free")
+        format!(
+            "the channel needs {needed} of the {limit} rules.channel_places unless an operator without a cap orders it, \
+             and {free} are free"
+        )
     })
 }
 

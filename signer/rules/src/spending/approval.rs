@@ -76,6 +76,7 @@ pub enum Leaving {
         rule: Rule,
         purpose: Purpose,
         msat: u64,
+        spare_msat: u64,
     },
     Probe(Digest),
     /// The node pays an invoice of its own in its books.
@@ -95,9 +96,9 @@ impl Leaving {
             Self::Payment { hash, msat, spare_msat, invoice } => {
                 reserve(books, hash, *msat, *spare_msat, invoice.as_ref())
             }
-            Self::Later { what, rule, purpose, msat } => {
+            Self::Later { what, rule, purpose, msat, spare_msat } => {
                 let pass = Pass { purpose: *purpose, msat: *msat };
-                check_allowance(books, msat.saturating_sub(life::ordered_msat(books, purpose)))
+                check_allowance(books, msat.saturating_sub(life::ordered_msat(books, purpose, *spare_msat)))
                     .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
             }
             Self::NoPayment(hash) => {
@@ -132,7 +133,7 @@ fn reserve(
     invoice.map_or(Ok(()), |invoice| invoice.take_order(books, hash, msat, needed_msat))?;
     let grant = purses::grant(books, hash);
     let more_msat = msat.saturating_sub(grant.map_or(0, |grant| grant.msat()));
-    if grant.map_or(life::room_msat(books, hash) >= msat, |grant| grant.purse() == Purse::Order) {
+    if grant.map_or(life::covers(books, hash, msat, msat - needed_msat), |grant| grant.purse() == Purse::Order) {
         purses::raise(books, hash, Purse::Order, needed_msat, Payer::Purse)?;
         purses::hold(books, hash, purses::QUEUED_MS);
         return Ok(());

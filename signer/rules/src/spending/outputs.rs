@@ -14,6 +14,7 @@ use crate::{
         self,
         quota::{self, Need},
     },
+    closing::{self, places::Admission},
     notes::Tally,
     orders::Purpose,
     pass::Pass,
@@ -74,17 +75,21 @@ pub fn fund_channel(
         books.set_spending(today);
     }
     note(books, funded, pass.msat, REPLACEABLE_MS);
-    pay_push(books, transaction, keys_id)?;
-    let ordered_msat = onchain::fund(books, transaction, sat);
-    bound::fund(books, keys_id, pass.msat - ordered_msat)
+    pay_uncounted_push(books, keys_id)?;
+    let ordered = onchain::fund(books, transaction, sat);
+    let unordered_msat = pass.msat - ordered.msat;
+    // The worst day includes what a capped operator can order, so the places must limit the cost of their channels.
+    let admission = if unordered_msat > 0 || ordered.is_capped { Admission::Placed } else { Admission::Exempt };
+    closing::fund(books, keys_id, admission)?;
+    bound::freeze(books, unordered_msat)
 }
 
-/// Charges the push that has waited for this funding to its order, and any shortfall to the daily allowance.
-fn pay_push(books: &mut dyn Books, funding: &Transaction, keys_id: &[u8; 32]) -> Result<(), Refusal> {
+/// Charges a push that version 0.6 has left for the funding to its order, and any shortfall to the daily allowance.
+fn pay_uncounted_push(books: &mut dyn Books, keys_id: &[u8; 32]) -> Result<(), Refusal> {
     let mut channel = books.channel(keys_id).clone();
     let msat = std::mem::take(&mut channel.unpaid_push_msat);
     books.set_channel(*keys_id, channel);
-    let unordered_msat = msat - life::fund_push(books, funding, msat);
+    let unordered_msat = msat - life::uncounted_push(books, msat);
     check_allowance(books, unordered_msat).or_else(|shortfall| {
         Pass { purpose: Purpose::push(), msat }.refuse(Rule::Balance, format!("the push {shortfall}"))
     })?;

@@ -92,7 +92,7 @@ fn store(
     let drawing: Vec<_> =
         changed.iter().filter(draws_more).map(|hash| (*hash, purse_for(books, keys_id, &next.ledger, hash))).collect();
     forward::check_cover(books, keys_id, &mut next, forward::Step { changed, drawing: &drawing, offered }, &mut costs)?;
-    let pushed_msat = if is_new { life::begin_push(books, &mut next, given_msat) } else { 0 };
+    let pushed_msat = if is_new { life::push(books, given_msat) } else { 0 };
     books.set_channel(*keys_id, next);
 
     let rule = if is_unproven { Rule::PaymentPreimage } else { Rule::Balance };

@@ -122,7 +122,14 @@ pub(super) fn order(books: &dyn Books, hash: Digest) -> SignedOrder {
         itself: Purpose::order(&hash.0),
         name: String::new(),
         msat: MSAT,
-        items: vec![Item { payee: Payee::Hash(hash), request: vec![], has_key: true, msat: MSAT, fee_msat: 0 }],
+        items: vec![Item {
+            payee: Payee::Hash(hash),
+            request: vec![],
+            has_key: true,
+            msat: MSAT,
+            fee_msat: 0,
+            spare_msat: 0,
+        }],
         expires_ms: books.now_ms() + HOUR_MS,
     }
 }

@@ -49,7 +49,7 @@ impl<'a> Call<'a> {
     /// Records an order. Then makes sure that the spending is covered: by orders, or else by the daily allowance.
     pub fn approve(&mut self, request: v1::ApproveRequest) -> Result<Parsed<'a, v1::ApproveResponse>, Error> {
         let v1::ApproveRequest { order: signed, what, invoice, spare_msat, note, .. } = request;
-        let order = signed.as_ref().map(|signed| self.signer.signed_order(signed)).transpose()?;
+        let order = signed.as_ref().map(|signed| self.signer.signed_order(signed, spare_msat)).transpose()?;
         if let Some((signed, order)) = signed.zip(order.clone()) {
             match &what {
                 // An empty probe says that the order's request has failed for good.
@@ -205,12 +205,17 @@ pub(super) fn record_pass(draft: &mut Draft<'_>, purpose: Purpose, msat: u64, by
 }
 
 impl SignerCore {
-    /// Verifies and parses an order.
-    fn signed_order(&self, signed: &v1::SignedOrder) -> Result<SignedOrder, Error> {
+    /// Verifies and parses an order. If it pays over Lightning, the leader asks no grant for `spare_msat` of it yet.
+    fn signed_order(&self, signed: &v1::SignedOrder, spare_msat: u64) -> Result<SignedOrder, Error> {
         let node_id = self.identity.public_key().serialize();
         let (by, order) = verify(self.credentials.as_ref(), self.approvers.as_deref(), &node_id, signed)?;
         let (name, mut items) = self.items(signed, &order)?;
         let msat = items.first().map_or(0, |item| item.msat);
+        if let Some(item) = items.first_mut()
+            && matches!(item.payee, life::Payee::Hash(_) | life::Payee::Offer(_))
+        {
+            item.spare_msat = spare_msat;
+        }
         // An open need not have a push.
         items.retain(|item| item.msat > 0 || item.payee == life::Payee::Miners);
         let itself = Purpose::order(&identity(signed));
@@ -221,7 +226,7 @@ impl SignerCore {
     fn items(&self, signed: &v1::SignedOrder, order: &v1::Order) -> Result<(String, Vec<Item>), Error> {
         let has_key = has_key(order);
         let request = if has_key { &order.id } else { &signed.order };
-        let item = |payee, msat| Item { payee, request: request.clone(), has_key, msat, fee_msat: 0 };
+        let item = |payee, msat| Item { payee, request: request.clone(), has_key, msat, fee_msat: 0, spare_msat: 0 };
         let (name, first) = match parse::required("order.what", &order.what)? {
             Ordered::Payment(payment) => {
                 let hash = Bytes(parse::array("order.payment.payment_hash", &payment.payment_hash)?);
@@ -298,11 +303,11 @@ fn leaving(what: What, invoice: &[u8], spare_msat: u64) -> Result<Leaving, Error
         }
         What::Push(push) => {
             let (rule, purpose) = (Rule::Balance, Purpose::push());
-            Leaving::Later { what: "push", rule, purpose, msat: push.amount_msat }
+            Leaving::Later { what: "push", rule, purpose, msat: push.amount_msat, spare_msat: 0 }
         }
         What::Offer(payment) => {
             let (rule, purpose) = (Rule::PaymentCovered, offer_or_refund("offer.offer", &payment.offer)?);
-            Leaving::Later { what: "offer", rule, purpose, msat: payment.amount_msat }
+            Leaving::Later { what: "offer", rule, purpose, msat: payment.amount_msat, spare_msat }
         }
         What::Internal(payment) => {
             let hash = Bytes(parse::array("internal.payment_hash", &payment.payment_hash)?);

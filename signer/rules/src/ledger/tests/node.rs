@@ -97,7 +97,7 @@ impl Node {
             itself: Purpose::order(&request),
             name: String::new(),
             msat,
-            items: vec![Item { payee, request, has_key: false, msat, fee_msat: 0 }],
+            items: vec![Item { payee, request, has_key: false, msat, fee_msat: 0, spare_msat: 0 }],
             expires_ms: self.now_ms() + DAY_MS,
         };
         order.admit(self, Admitted::default()).unwrap();

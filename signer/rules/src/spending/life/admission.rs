@@ -40,6 +40,8 @@ pub struct Item {
     pub msat: u64,
     /// The fee limit. That of an offer is a part of `msat`, and an on-chain one comes on top.
     pub fee_msat: u64,
+    /// The part of a Lightning fee limit for which the leader asks no grant yet, so that no cap needs room for it.
+    pub spare_msat: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -97,7 +99,7 @@ impl SignedOrder {
             (Payee::Channel, _) => 0,
             (Payee::Miners, _) => item.fee_msat,
             (_, life) if life.is_closed || life.invoice.is_some() || former::covers(books, item) => 0,
-            (_, life) => item.msat.saturating_sub(life.granted_msat),
+            (_, life) => item.msat.saturating_sub(item.spare_msat).saturating_sub(life.granted_msat),
         };
         let msat = self.items.iter().map(needed_msat).fold(0, u64::saturating_add);
         let left_msat = totals::left_msat(books, &[self.cap()]);
@@ -276,7 +278,7 @@ impl Item {
         life.terms.as_ref().is_some_and(|terms| {
             let used_fee_msat = if self.payee == Payee::Miners { life.fees_msat } else { 0 };
             terms.until_ms > books.now_ms() + DAY_MS / 2
-                && life.granted_msat.saturating_add(life.room_msat(books)) >= self.msat
+                && life.granted_msat.saturating_add(life.cover_msat(books, self.spare_msat)) >= self.msat
                 && terms.fee_msat.saturating_sub(used_fee_msat) >= self.fee_msat
                 && (terms.msat == self.msat || !matches!(self.payee, Payee::Internal(_)))
         })

@@ -30,6 +30,11 @@ pub fn room_msat(books: &dyn Books, hash: &Digest) -> u64 {
     life.room_msat(books).max(pooled_msat.min(totals::left_msat(books, &former::owed_totals(books, hash))))
 }
 
+/// Whether the order for a hash covers a payment, and its cap and tier have room for all of it but `spare_msat`.
+pub fn covers(books: &dyn Books, hash: &Digest, msat: u64, spare_msat: u64) -> bool {
+    msat <= room_msat(books, hash).max(life(books, hash).cover_msat(books, spare_msat))
+}
+
 /// Whether the order for a hash covers this amount, whatever its cap and tier have left.
 pub fn is_ordered(books: &dyn Books, hash: &Digest, msat: u64) -> bool {
     life(books, hash).rest_msat(books) >= msat
@@ -204,13 +209,14 @@ impl OfferInvoice {
         needed_msat: u64,
     ) -> Result<(), Refusal> {
         let is_taken = purses::grant(books, hash).is_some() || is_paid(books, hash) || former::has_drawn(books, hash);
-        if is_taken || msat <= room_msat(books, hash) {
+        let spare_msat = msat - needed_msat;
+        if is_taken || covers(books, hash, msat, spare_msat) {
             return Ok(());
         }
         let gives = |books: &dyn Books, life: &Life| {
             let most_msat = self.msat.saturating_add(life.terms.as_ref().map_or(0, |terms| terms.fee_msat));
-            let room_msat = life.room_msat(books);
-            if life.is_in_use() || msat > most_msat.min(room_msat) { 0 } else { room_msat }
+            let cover_msat = life.cover_msat(books, spare_msat);
+            if life.is_in_use() || msat > most_msat.min(cover_msat) { 0 } else { cover_msat }
         };
         let chosen = choose(books, &self.offer, msat, gives).into_iter().next();
         let mut life = life(books, hash);

@@ -18,14 +18,13 @@ pub mod outcome;
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use bitcoin::Transaction;
 use serde::{Deserialize, Serialize};
 
 use self::onchain::Tie;
 pub use self::{
     admission::{Admitted, Item, Payee, SignedOrder},
     lightning::{
-        Ending, OfferInvoice, end_payment, give_back, give_up_offer, give_up_payment, grant_ended, has_left,
+        Ending, OfferInvoice, covers, end_payment, give_back, give_up_offer, give_up_payment, grant_ended, has_left,
         is_ordered, is_paid, is_rebalance, room_msat, spend, take, use_internal, use_rebalance,
     },
 };
@@ -36,7 +35,7 @@ use super::{
 };
 use crate::{
     archive::catalog::{self, Key},
-    channel::{ChannelState, Digest},
+    channel::Digest,
     orders::Purpose,
 };
 
@@ -86,7 +85,7 @@ struct Life {
     is_closed: bool,
     /// Whether its payee has got money of which the signer cannot tell whether it was for this order.
     is_uncertain: bool,
-    /// Whether a peer holds a commitment with its push. Any wallet could fund that, so it serves no other channel.
+    /// Whether version 0.6 has signed its push without counting it. It then serves no other channel. Nothing sets this now.
     is_promised: bool,
     /// Until then, the rules need this record. Afterwards, it only tells the outcome.
     kept_ms: u64,
@@ -174,6 +173,11 @@ impl Life {
     /// Returns by how much its grant can rise today.
     fn room_msat(&self, books: &dyn Books) -> u64 {
         self.rest_msat(books).min(totals::left_msat(books, &self.totals()))
+    }
+
+    /// Returns the largest payment that it covers today, if `spare_msat` of the fee limit needs no grant yet.
+    fn cover_msat(&self, books: &dyn Books, spare_msat: u64) -> u64 {
+        self.rest_msat(books).min(self.room_msat(books).saturating_add(spare_msat))
     }
 
     /// Returns the totals that must have room for a further grant.
@@ -266,64 +270,34 @@ pub(crate) fn revoke(books: &mut dyn Books, operator: &str) {
     archiving::revoke(books, operator);
 }
 
-/// Returns how much the unused orders and passes for a push, an offer or an address would give now.
-pub fn ordered_msat(books: &dyn Books, payee: &Purpose) -> u64 {
+/// Returns how much the unused orders and passes for a push or an offer cover now. Their caps and tiers need no room for
+/// `spare_msat`.
+pub fn ordered_msat(books: &dyn Books, payee: &Purpose, spare_msat: u64) -> u64 {
     let unused = listed(books, payee).filter(|life| !life.is_in_use() && !life.is_promised);
-    unused.map(|life| life.room_msat(books)).fold(former::pooled_msat(books, payee), u64::saturating_add)
+    unused.map(|life| life.cover_msat(books, spare_msat)).fold(former::pooled_msat(books, payee), u64::saturating_add)
 }
 
-/// Lets orders cover up to this much of the push in a channel's first commitment, and returns how much.
+/// Lets orders and passes pay for up to this much of the push in a channel's first commitment, and returns how much.
 ///
-/// The open can still fail, and nothing of ours is in the channel yet. So if its funding is ordered too, no cap counts the
-/// push [until then](fund_push).
-pub fn begin_push(books: &mut dyn Books, channel: &mut ChannelState, msat: u64) -> u64 {
-    let parameters = channel.parameters();
-    let awaits_funding = parameters.is_outbound_from_holder
-        && listed(books, &Purpose::open(parameters.channel_value_sat)).next().is_some();
-    push(
-        books,
-        msat,
-        |life| !life.is_promised,
-        |books, mut life, part_msat| {
-            if awaits_funding {
-                channel.unpaid_push_msat += part_msat;
-                Life { is_promised: true, ..life }.store(books);
-            } else {
-                life.grant(books, part_msat);
-                life.spend(part_msat);
-                life.void(books);
-            }
-        },
-    )
+/// Any wallet can fund the channel from then on, without asking the signer. So the push counts at once, and never returns.
+pub fn push(books: &mut dyn Books, msat: u64) -> u64 {
+    push_from(books, msat, |life| !life.is_promised)
 }
 
-/// Grants up to this much of the promised pushes, and returns how much. It returns to them if the funding is replaced.
-pub(super) fn fund_push(books: &mut dyn Books, funding: &Transaction, msat: u64) -> u64 {
-    let Some(first) = funding.input.first() else { return 0 };
-    push(
-        books,
-        msat,
-        |life| life.is_promised && !life.is_in_use(),
-        |books, mut life, part_msat| {
-            life.grant(books, part_msat);
-            life.tie_to(books, first.previous_output, funding.compute_txid());
-        },
-    )
+/// Like [`push`], for one that version 0.6 has signed without counting it.
+pub(super) fn uncounted_push(books: &mut dyn Books, msat: u64) -> u64 {
+    push_from(books, msat, |life| life.is_promised && !life.is_in_use())
 }
 
-/// Divides a push among the orders that fit and the passes, and returns how much they cover.
-fn push(
-    books: &mut dyn Books,
-    msat: u64,
-    fits: fn(&Life) -> bool,
-    mut take: impl FnMut(&mut dyn Books, Life, u64),
-) -> u64 {
+fn push_from(books: &mut dyn Books, msat: u64, fits: fn(&Life) -> bool) -> u64 {
     let gives = |books: &dyn Books, life: &Life| if fits(life) { life.room_msat(books) } else { 0 };
     let mut rest_msat = msat;
-    for life in choose(books, &Purpose::push(), msat, gives) {
+    for mut life in choose(books, &Purpose::push(), msat, gives) {
         let part_msat = rest_msat.min(life.room_msat(books));
         if part_msat > 0 {
-            take(books, life, part_msat);
+            life.grant(books, part_msat);
+            life.spend(part_msat);
+            life.void(books);
             rest_msat -= part_msat;
         }
     }

@@ -3,7 +3,7 @@
 //! A signature never expires. So the first one ties an order to one coin, which every replacement must spend, and only a
 //! final spend of that coin ends the grant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::{OutPoint, Script, Transaction, TxOut, Txid, hashes::Hash};
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use super::{Life, REMEMBERED_MS, choose, former, listed};
 use crate::{
     chain::{FINAL, Progress},
     channel::{Bytes, TxId},
+    closing,
     orders::Purpose,
     spending::{
         Books,
@@ -46,7 +47,7 @@ impl Life {
         self.tie.as_ref().is_some_and(|tie| transaction.input.iter().any(|input| input.previous_output == tie.coin()))
     }
 
-    pub(super) fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
+    fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
         self.tie.get_or_insert_with(|| {
             Box::new(Tie { txid: Bytes(coin.txid.to_byte_array()), vout: coin.vout, spend: None })
         });
@@ -82,21 +83,36 @@ pub(crate) fn lacks_room(books: &dyn Books, script: &Script) -> bool {
     listed(books, &Purpose::payout(script)).any(|life| life.room_msat(books) < life.rest_msat(books))
 }
 
-/// Lets an order pay for a new channel of this capacity, and returns how much in millisatoshi.
-pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -> u64 {
+/// What an order has paid for a new channel.
+pub(crate) struct OrderedChannel {
+    pub(crate) msat: u64,
+    /// Whether the order's author has a cap.
+    pub(crate) is_capped: bool,
+}
+
+/// Lets an order pay for a new channel of this capacity, and watches the first coin of its funding.
+pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -> OrderedChannel {
     let payee = Purpose::open(sat);
     let msat = sat.saturating_mul(1000);
+    let txid = transaction.compute_txid();
+    let Some(first) = transaction.input.first() else { return OrderedChannel { msat: 0, is_capped: false } };
     // The money stays ours, so no cap counts it.
     let gives = |books: &dyn Books, life: &Life| {
         if life.rest_msat(books).min(totals::left_msat(books, life.tier().as_slice())) < msat { 0 } else { msat }
     };
-    let Some((mut life, first)) = choose(books, &payee, msat, gives).into_iter().next().zip(transaction.input.first())
-    else {
-        return former::draw_pooled(books, &payee, msat);
+    let Some(mut life) = choose(books, &payee, msat, gives).into_iter().next() else {
+        // This life pays nothing. It only notices if the funding is replaced.
+        Life::of(books, Purpose::of(b"unordered-open", txid.as_byte_array())).tie_to(
+            books,
+            first.previous_output,
+            txid,
+        );
+        return OrderedChannel { msat: former::draw_pooled(books, &payee, msat), is_capped: false };
     };
+    let is_capped = life.terms.as_ref().and_then(|terms| terms.cap.as_ref()?.limit_sat(books)).is_some();
     life.grant_from(books, Vec::from_iter(life.tier()), msat);
-    life.tie_to(books, first.previous_output, transaction.compute_txid());
-    msat
+    life.tie_to(books, first.previous_output, txid);
+    OrderedChannel { msat, is_capped }
 }
 
 /// Lets the fee limits of a transaction's orders pay for up to this much of its fee, and returns how much.
@@ -125,10 +141,12 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
     let tied: Vec<Life> = Life::all(books).filter(|life| life.tie.is_some()).cloned().collect();
     // The orders of a batch share their transaction, which is read only once.
     let mut paid = BTreeMap::new();
+    let mut replaced = BTreeSet::new();
     for mut life in tied {
         let Some(tie) = &mut life.tie else { continue };
         tie.spend.take_if(|spend| progress.replaces(spend.height));
         if let Some((height, txid, transaction)) = progress.spender(&tie.coin()) {
+            // Only version 0.6 has tied pushes to their funding.
             let msat = if life.payee == Purpose::push() && life.proof == Some(Bytes(txid.to_byte_array())) {
                 life.granted_msat
             } else {
@@ -138,7 +156,7 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
         }
         if let Some(spend) = tie.spend.filter(|spend| spend.height + FINAL <= books.chain().height + 1) {
             life.tie = None;
-            life.proof = None;
+            replaced.extend(life.proof.take().filter(|signed| *signed != spend.txid));
             if spend.msat > 0 {
                 life.spend(spend.msat.min(life.granted_msat));
                 life.proof = Some(spend.txid);
@@ -147,6 +165,9 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
             life.give_back(books, u64::MAX);
         }
         life.store(books);
+    }
+    if !replaced.is_empty() {
+        closing::forget_fundings(books, &replaced);
     }
 }
 
