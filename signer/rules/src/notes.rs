@@ -111,7 +111,7 @@ impl Tally {
         Self::at(Purpose::of(b"received", &hash.0))
     }
 
-    /// The amount paid to a script by transactions that spend this coin. Only one of them can confirm.
+    /// The amount paid to a script by transactions that exclude this coin. Only one of them can confirm.
     pub fn paid(coin: &OutPoint, script: &Script) -> Self {
         Self::at(Purpose::of(
             b"paid",

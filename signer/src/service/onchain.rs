@@ -3,7 +3,10 @@
 use std::collections::BTreeMap;
 
 use bitcoin::{Amount, Psbt, Script, ScriptBuf, Transaction, TxIn, TxOut, Txid, hashes::Hash};
-use holdfast_proto::{error::Error, lightning::CommitmentNumber};
+use holdfast_proto::{
+    error::Error,
+    lightning::{CommitmentNumber, attached_creators},
+};
 use lightning::ln::chan_utils::get_countersigner_payment_script;
 
 use super::{channels::recorded_parameters, signer::SignerCore};
@@ -15,10 +18,13 @@ use crate::{
         chain::Payees,
         channel::{Bytes, Funding, FundingOutpoint},
         ledger::Side,
-        spending::{Books, fees, life, outputs},
+        spending::{Books, exclusion::Exclusion, fees, life, outputs},
         wallet::{Coin, Spend, Urgency, check_spend},
     },
 };
+
+/// A decision holds the guard while it looks up a note for each creator and payee.
+const MOST_CREATORS: usize = 2000;
 
 impl SignerCore {
     /// Checks that a transaction pays only the node itself or `rules.destinations`. Returns whether its coin needs a sweep.
@@ -73,6 +79,7 @@ impl Payees for SignerCore {
 pub(super) struct WalletSpend<'a> {
     signer: &'a SignerCore,
     transaction: Transaction,
+    exclusion: Exclusion,
     /// The sum of all outputs.
     total: Amount,
     /// The outputs that the inputs spend, as far as the request proves them.
@@ -95,6 +102,10 @@ struct OwnCommitment {
 impl<'a> WalletSpend<'a> {
     pub(super) fn new(signer: &'a SignerCore, psbt: &Psbt) -> Result<Self, Error> {
         let transaction = psbt.unsigned_tx.clone();
+        let creators = attached_creators(psbt)?;
+        if creators.len() > MOST_CREATORS {
+            return Err(Error::misuse("psbt", format!("replaces more than {MOST_CREATORS} transactions")));
+        }
         let total = transaction.output.iter().map(|output| output.value).try_fold(Amount::ZERO, Amount::checked_add);
         let coin = |index: usize| match psbt.inputs[index].non_witness_utxo {
             Some(_) => spent_output(psbt, index, &format!("psbt.inputs[{index}]")).map(Coin::Proven),
@@ -116,6 +127,7 @@ impl<'a> WalletSpend<'a> {
             total: total.ok_or_else(|| Error::misuse("psbt", "its outputs exceed 21 million bitcoin"))?,
             coins,
             is_home: is_home.collect(),
+            exclusion: Exclusion::new(&transaction, &creators),
             transaction,
         })
     }
@@ -141,7 +153,7 @@ impl<'a> WalletSpend<'a> {
         let leaves = |index: &usize| !self.is_home[*index] && claimed(*index).is_none();
         // The outputs come first, because their orders pay for the fee.
         self.pay_outputs(draft, (0..self.is_home.len()).filter(leaves).collect())?;
-        Ok(fees::charge(draft, limits, &self.transaction, fee, urgency)?)
+        Ok(fees::charge(draft, limits, &self.transaction.output, &self.exclusion, fee, urgency)?)
     }
 
     fn pay_outputs(&self, draft: &mut Draft<'_>, leaving: Vec<usize>) -> Result<(), Error> {
@@ -149,30 +161,38 @@ impl<'a> WalletSpend<'a> {
         let txid = self.transaction.compute_txid();
         if draft.check_sound().is_ok() {
             // A withdrawal to a cold wallet needs no order, but carries one out.
-            for (output, _) in self.transaction.output.iter().zip(&self.is_home).filter(|(_, is_home)| **is_home) {
-                let msat = output.value.to_sat().saturating_mul(1000);
-                life::onchain::pay(draft, &self.transaction, txid, &output.script_pubkey, msat);
+            for (script, msat) in self.sums_msat((0..self.is_home.len()).filter(|index| self.is_home[*index])) {
+                life::onchain::pay(draft, &self.exclusion, script, msat);
             }
         }
         if leaving.is_empty() {
             return Ok(());
         }
         outputs::check_payees(draft, leaving.len())?;
-        let mut payments: BTreeMap<&Script, u64> = BTreeMap::new();
+        let mut payments = vec![];
         for index in leaving {
             if let Some(keys_id) = funded_channel(draft, &self.transaction, txid, index)? {
                 outputs::fund_channel(draft, limits, &self.transaction, index, &keys_id)?;
             } else {
-                let TxOut { value, script_pubkey } = &self.transaction.output[index];
-                let msat = payments.entry(script_pubkey).or_default();
-                *msat = msat.saturating_add(value.to_sat().saturating_mul(1000));
+                payments.push(index);
             }
         }
-        for (script, msat) in payments {
+        for (script, msat) in self.sums_msat(payments) {
             self.signer.guard.listening().check(draft)?;
-            outputs::pay(draft, self.signer.network, &self.transaction, txid, script, msat)?;
+            outputs::pay(draft, self.signer.network, &self.exclusion, script, msat)?;
         }
         Ok(())
+    }
+
+    /// Returns how much these outputs pay to each script.
+    fn sums_msat(&self, indexes: impl IntoIterator<Item = usize>) -> BTreeMap<&Script, u64> {
+        let mut sums = BTreeMap::<&Script, u64>::new();
+        for index in indexes {
+            let TxOut { value, script_pubkey } = &self.transaction.output[index];
+            let msat = sums.entry(script_pubkey).or_default();
+            *msat = msat.saturating_add(value.to_sat().saturating_mul(1000));
+        }
+        sums
     }
 
     /// Finds our commitment that an input spends, if the request lacks that input's previous transaction.

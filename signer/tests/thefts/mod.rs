@@ -29,6 +29,7 @@
 //! - [`swaps`]: replacing what has lost its worth with a forward; [`worst_day`]: the figure that operators see;
 //! - [`quorum`]: getting round the approval policy; [`treasury`]: honest work under it;
 //! - [`totals`]: using up a day's cap or tier with payments that fail, and exceeding it with their orders;
+//! - [`merges`]: paying an order twice by replacing a chain; [`opens`]: escaping a cap with new channels;
 //! - [`returned`]: the orders of refused withdrawals; [`outlived`]: those of payments that take days;
 //! - [`exceptions`]: those that succeed, and how far; [`floods`]: filling the signer's memory;
 //! - [`old_copy`]: a guard that was restored together with the database;
@@ -58,6 +59,7 @@ mod floods;
 mod forwards;
 mod kernel;
 mod leftovers;
+mod merges;
 mod notes;
 mod old_copy;
 mod opens;

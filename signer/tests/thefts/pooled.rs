@@ -23,7 +23,7 @@ const SAT: u64 = BTC / 10;
 const MSAT: u64 = SAT * 1000;
 const HOUR_MS: u64 = 3600 * 1000;
 
-fn key(kind: &str, subject: &[&[u8]]) -> [u8; 32] {
+pub fn key(kind: &str, subject: &[&[u8]]) -> [u8; 32] {
     sha256::Hash::hash(&[kind.as_bytes(), &[0], &subject.concat()].concat()).to_byte_array()
 }
 

@@ -103,6 +103,13 @@ impl Progress<'_> {
         })
     }
 
+    /// Returns all new transactions, and their heights.
+    pub(crate) fn transactions(&self) -> impl Iterator<Item = (u32, Txid, &Transaction)> {
+        self.blocks.iter().zip(self.first..).flat_map(|(block, height)| {
+            block.transactions.iter().map(move |(txid, transaction)| (height, *txid, transaction))
+        })
+    }
+
     fn tip(&self) -> u32 {
         self.first + self.blocks.len() as u32 - 1
     }

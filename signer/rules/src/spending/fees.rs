@@ -1,11 +1,12 @@
 //! `onchain-fee`: limits each day's transaction fees. Without that, a thief could move the coins from one address of
 //! ours to the next until nothing is left, or split them until none is worth spending.
 
-use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxOut};
 
 use super::{
     books::Books,
     budget::{REPLACEABLE_MS, check_allowance, note, noted_msat, take_allowance},
+    exclusion::Exclusion,
     life::onchain,
 };
 use crate::{
@@ -35,11 +36,12 @@ pub fn daily_limits_sat(limits: &RulesConfig) -> [u64; 2] {
 pub fn charge(
     books: &mut dyn Books,
     limits: &RulesConfig,
-    transaction: &Transaction,
+    outputs: &[TxOut],
+    exclusion: &Exclusion,
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
-    charge_to(books, limits, transaction, Payer::Wallet, fee, urgency)
+    charge_to(books, limits, exclusion, Payer::Wallet { outputs }, fee, urgency)
 }
 
 /// Whether today's limits have room for a fee twice as high. An order names a rate, and the transaction may be large.
@@ -51,8 +53,9 @@ pub fn needs_no_order(books: &dyn Books, limits: &RulesConfig, fee_msat: u64) ->
 }
 
 #[derive(Clone, Copy)]
-enum Payer {
-    Wallet,
+enum Payer<'a> {
+    /// The orders for these outputs pay first.
+    Wallet { outputs: &'a [TxOut] },
     /// Peers cause these, so they get nothing of the fees that operators have ordered.
     Claim,
 }
@@ -60,8 +63,8 @@ enum Payer {
 fn charge_to(
     books: &mut dyn Books,
     limits: &RulesConfig,
-    transaction: &Transaction,
-    payer: Payer,
+    exclusion: &Exclusion,
+    payer: Payer<'_>,
     fee: Fee,
     urgency: Urgency,
 ) -> Result<(), Refusal> {
@@ -69,8 +72,9 @@ fn charge_to(
         // Nothing can be recorded, but we must still be able to claim our funds.
         return fee.check();
     }
-    // Only one transaction can spend a coin, so a replacement costs only its additional fee. A pass counts as charged.
-    let coins: Vec<_> = transaction.input.iter().map(|input| Purpose::fee(&input.previous_output, urgency)).collect();
+    // Only one transaction that excludes a coin can confirm, so a replacement costs only its additional fee.
+    // A pass counts as charged.
+    let coins: Vec<_> = exclusion.coins().iter().map(|coin| Purpose::fee(coin, urgency)).collect();
     let charged_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let cost_msat = msat(fee.amount).saturating_add(msat(fee.later));
     let more_msat = cost_msat.saturating_sub(charged_msat);
@@ -84,7 +88,9 @@ fn charge_to(
     // The fee is noted in equal parts for the first `payers` inputs.
     let (payers, unordered_msat) = match payer {
         // A replacement keeps the first input, which is the anchor if there is one.
-        Payer::Wallet => (1, more_msat - onchain::pay_fee(books, transaction, more_msat, charged_msat > 0)),
+        Payer::Wallet { outputs } => {
+            (1, more_msat - onchain::pay_fee(books, outputs, exclusion, more_msat, charged_msat > 0))
+        }
         // The peer may claim any of the inputs first. Then the replacement has only the others.
         Payer::Claim => (coins.len(), more_msat),
     };
@@ -104,7 +110,15 @@ fn charge_to(
     if excess_msat > 0 && urgency == Urgency::Deadline && books.bound().is_some() {
         return is_too_much("");
     }
-    check_allowance(books, excess_msat).or_else(|_| is_too_much(" and the daily allowance"))?;
+    // A client of LND's API can name no fee limit, and its next attempt may not spend the coin that the pass names.
+    // The first backquotes of a refusal stay those of its pass.
+    let remedy = match (payer, urgency) {
+        (Payer::Wallet { .. }, Urgency::CanWait) => {
+            " (wait until midnight UTC, or merge small coins with 'holdfast wallet consolidate --max-fee AMOUNT')"
+        }
+        _ => "",
+    };
+    check_allowance(books, excess_msat).or_else(|_| is_too_much(&format!(" and the daily allowance{remedy}")))?;
     take_allowance(books, excess_msat)?;
     books.set_spending(today);
     let need = if urgency == Urgency::Deadline { Need::Deadline } else { Need::CanWait };
@@ -148,7 +162,7 @@ pub fn charge_claim(
         let sat = transaction.output.iter().map(|output| output.value.to_sat()).fold(0, u64::saturating_add);
         fee.later += Amount::from_sat(sat - bound.after_sweep_sat(sat));
     }
-    charge_to(books, limits, transaction, Payer::Claim, fee, urgency)
+    charge_to(books, limits, &Exclusion::new(transaction, &[]), Payer::Claim, fee, urgency)
 }
 
 /// Remembers an input of a refused claim. LDK asks for one after the other, so the last refusal names the whole fee.

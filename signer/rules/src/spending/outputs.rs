@@ -1,11 +1,12 @@
 //! `onchain-outputs`: money on the chain stays with the node, goes into its channels, or goes where an operator
 //! ordered. The daily allowance pays for the rest. `funding-max`: limits how much goes into channels in a day.
 
-use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut, Txid};
+use bitcoin::{Address, Network, OutPoint, Script, Transaction, TxOut};
 
 use super::{
     books::Books,
     budget::{REPLACEABLE_MS, check_allowance, note, noted_msat, take_allowance, use_pass},
+    exclusion::Exclusion,
     life::{self, former, onchain},
 };
 use crate::{
@@ -100,18 +101,17 @@ fn pay_uncounted_push(books: &mut dyn Books, keys_id: &[u8; 32]) -> Result<(), R
 pub fn pay(
     books: &mut dyn Books,
     network: Network,
-    transaction: &Transaction,
-    txid: Txid,
+    exclusion: &Exclusion,
     script: &Script,
     msat: u64,
 ) -> Result<(), Refusal> {
-    // Only one transaction can spend a coin. So the same payment costs nothing more with a higher fee, or when it
-    // is signed again.
-    let coins: Vec<Tally> = transaction.input.iter().map(|input| Tally::paid(&input.previous_output, script)).collect();
+    // Only one transaction that excludes a coin can confirm. So the same payment costs nothing more with a higher fee,
+    // or when it is signed again.
+    let coins: Vec<Tally> = exclusion.coins().iter().map(|coin| Tally::paid(coin, script)).collect();
     let paid_msat = coins.iter().map(|coin| noted_msat(books, coin)).fold(0, u64::saturating_add);
     let more_msat = msat.saturating_sub(paid_msat);
     // An order remembers its own coin, and so needs no room for a note.
-    let more_msat = more_msat - onchain::pay(books, transaction, txid, script, more_msat);
+    let more_msat = more_msat - onchain::pay(books, exclusion, script, more_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
     quota::check_note(books, first, Need::Asked)?;
 

@@ -27,7 +27,7 @@ use crate::{
         },
         ledger::Money,
         preimages,
-        spending::{Books, budget::has_pass, fees, outputs},
+        spending::{Books, budget::has_pass, exclusion::Exclusion, fees, outputs},
         wallet::{Fee, Urgency},
     },
     service::{
@@ -58,22 +58,16 @@ impl<'a> Call<'a> {
         let own_fee = Fee::new(&signer.rules, Amount::from_sat(own_fee_sat));
         let peers_sat = request.to_counterparty_sat + fee_sat - own_fee_sat;
         let transaction = closing.trust().built_transaction().clone();
+        let exclusion = Exclusion::new(&transaction, &[]);
         self.step(of.keys_id, Step::SignClose { funding: recorded_outpoint(&of.funding), payee, money })
             .and(move |draft| {
                 let funding = of.funding.into_bitcoin_outpoint();
                 check_share(draft.channel(&of.keys_id), &|pass| has_pass(&*draft, pass), &funding, peers_sat)?;
                 // A close may have begun before the bound was set, and cannot change its address.
                 if let Some(TxOut { value, script_pubkey }) = &deposit {
-                    outputs::pay(
-                        draft,
-                        signer.network,
-                        &transaction,
-                        transaction.compute_txid(),
-                        script_pubkey,
-                        value.to_sat() * 1000,
-                    )?;
+                    outputs::pay(draft, signer.network, &exclusion, script_pubkey, value.to_sat() * 1000)?;
                 }
-                fees::charge(draft, &signer.rules, &transaction, own_fee.clone(), Urgency::Deadline)
+                fees::charge(draft, &signer.rules, &transaction.output, &exclusion, own_fee.clone(), Urgency::Deadline)
             })
             .then(move || signer.signature(channel.keys.sign_closing(&parameters, &closing)?))
     }
@@ -143,7 +137,10 @@ impl<'a> Call<'a> {
             txid: Bytes(commitment_txid.to_byte_array()),
         };
         self.step(of.keys_id, step)
-            .and(move |draft| fees::charge(draft, &signer.rules, &transaction, fee.clone(), Urgency::Deadline))
+            .and(move |draft| {
+                let exclusion = Exclusion::new(&transaction, &[]);
+                fees::charge(draft, &signer.rules, &transaction.output, &exclusion, fee.clone(), Urgency::Deadline)
+            })
             .then(move || signer.signature(channel.keys.sign_second_level(&second_level)?))
     }
 

@@ -74,7 +74,7 @@ struct Life {
     fees_msat: u64,
     /// What its grant has added to the daily totals.
     charge: Option<Box<Charge>>,
-    /// The coin that all its transactions spend.
+    /// The coin that all its transactions exclude.
     tie: Option<Box<Tie>>,
     /// The life of an offer has the hash of the invoice that pays it, and the life of that hash names the offer's.
     invoice: Option<Digest>,

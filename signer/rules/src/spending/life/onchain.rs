@@ -1,21 +1,24 @@
 //! What lives give to transactions.
 //!
-//! A signature never expires. So the first one ties an order to one coin, which every replacement must spend, and only a
-//! final spend of that coin ends the grant.
+//! A signature never expires. So the first one ties an order to one coin, which every replacement must
+//! [exclude](crate::spending::exclusion). The tie never moves, and the grant ends only when such a transaction is final.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bitcoin::{OutPoint, Script, Transaction, TxOut, Txid, hashes::Hash};
+use bitcoin::{OutPoint, Script, Transaction, TxOut, Txid, consensus::serialize, hashes::Hash};
 use serde::{Deserialize, Serialize};
 
 use super::{Life, REMEMBERED_MS, choose, former, listed};
 use crate::{
+    bound::quota::{self, Need},
     chain::{FINAL, Progress},
     channel::{Bytes, TxId},
     closing,
-    orders::Purpose,
+    orders::{Kind, Purpose},
     spending::{
         Books,
+        budget::note,
+        exclusion::Exclusion,
         totals::{self, Charge},
     },
 };
@@ -27,7 +30,7 @@ pub(super) struct Tie {
     spend: Option<Spend>,
 }
 
-/// A confirmed transaction that spends the coin.
+/// A confirmed transaction that excludes the coin.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Spend {
     height: u32,
@@ -43,8 +46,16 @@ impl Tie {
 }
 
 impl Life {
-    fn is_tied_to(&self, transaction: &Transaction) -> bool {
-        self.tie.as_ref().is_some_and(|tie| transaction.input.iter().any(|input| input.previous_output == tie.coin()))
+    fn covers(&self, exclusion: &Exclusion) -> bool {
+        self.tie.as_ref().is_some_and(|tie| exclusion.excludes(&tie.coin()))
+    }
+
+    /// Records that a transaction with this first input pays its order.
+    fn paid_by(self, books: &mut dyn Books, exclusion: &Exclusion, first: OutPoint) {
+        if let Some(coin) = self.tie.as_ref().map(|tie| tie.coin()).filter(|coin| !exclusion.spends(coin)) {
+            note_merge(books, exclusion.txid(), coin);
+        }
+        self.tie_to(books, first, exclusion.txid());
     }
 
     fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
@@ -58,20 +69,31 @@ impl Life {
 }
 
 /// Lets orders pay for up to `msat` that a transaction sends to a script, and returns how much.
-pub fn pay(books: &mut dyn Books, transaction: &Transaction, txid: Txid, script: &Script, msat: u64) -> u64 {
-    let Some(first) = transaction.input.first() else { return 0 };
-    let gives = |books: &dyn Books, life: &Life| match life.tie.is_none() || life.is_tied_to(transaction) {
+pub fn pay(books: &mut dyn Books, exclusion: &Exclusion, script: &Script, msat: u64) -> u64 {
+    let Some(&first) = exclusion.coins().first() else { return 0 };
+    let payee = Purpose::payout(script);
+    // If it knowingly repeats just what its orders have granted, there is no choice that could make an outcome uncertain.
+    // Sharing a coin is not enough: after a restore, a new withdrawal can take that of a forgotten one.
+    let txid = Bytes(exclusion.txid().to_byte_array());
+    let is_repeated = |life: &&Life| life.covers(exclusion) && (exclusion.is_replacement() || life.proof == Some(txid));
+    let repeated: Vec<Life> = listed(books, &payee).filter(is_repeated).cloned().collect();
+    if repeated.iter().map(|life| life.granted_msat).fold(0, u64::saturating_add) == msat {
+        repeated.into_iter().for_each(|life| life.paid_by(books, exclusion, first));
+        return msat;
+    }
+
+    let gives = |books: &dyn Books, life: &Life| match life.tie.is_none() || life.covers(exclusion) {
         true => life.granted_msat.saturating_add(life.room_msat(books)),
         false => 0,
     };
     let mut rest_msat = msat;
-    for mut life in choose(books, &Purpose::payout(script), msat, gives) {
+    for mut life in choose(books, &payee, msat, gives) {
         let part_msat = rest_msat.min(gives(books, &life));
         if part_msat > life.granted_msat {
             life.grant(books, part_msat - life.granted_msat);
         }
         if part_msat > 0 {
-            life.tie_to(books, first.previous_output, txid);
+            life.paid_by(books, exclusion, first);
             rest_msat -= part_msat;
         }
     }
@@ -118,9 +140,17 @@ pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -
 /// Lets the fee limits of a transaction's orders pay for up to this much of its fee, and returns how much.
 ///
 /// Fees never return, because a replacement without the order's output can pay them too.
-pub(crate) fn pay_fee(books: &mut dyn Books, transaction: &Transaction, msat: u64, is_replacement: bool) -> u64 {
-    let lives = transaction.output.iter().flat_map(payees).flat_map(|payee| listed(books, &payee));
-    let ids: Vec<Purpose> = lives.filter(|life| life.is_tied_to(transaction)).map(|life| life.id).collect();
+pub(crate) fn pay_fee(
+    books: &mut dyn Books,
+    outputs: &[TxOut],
+    exclusion: &Exclusion,
+    msat: u64,
+    is_replacement: bool,
+) -> u64 {
+    let mut seen = BTreeSet::new();
+    let distinct = outputs.iter().flat_map(payees).filter(|payee| seen.insert(*payee));
+    let lives = distinct.flat_map(|payee| listed(books, &payee));
+    let ids: Vec<Purpose> = lives.filter(|life| life.covers(exclusion)).map(|life| life.id).collect();
     let mut rest_msat = msat;
     // The unused order for a bump or a close must not pay for the withdrawals and channels that others order.
     let for_miners = (is_replacement || ids.is_empty()).then(Purpose::ordered_fees);
@@ -136,16 +166,21 @@ pub(crate) fn pay_fee(books: &mut dyn Books, transaction: &Transaction, msat: u6
     msat - rest_msat + former::draw_pooled(books, &Purpose::ordered_fees(), rest_msat)
 }
 
-/// Ends the grants whose coins are spent for good. Call it once the records have the new blocks.
+/// Ends the grants whose coins are excluded for good. Call it once the records have the new blocks.
 pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
     let tied: Vec<Life> = Life::all(books).filter(|life| life.tie.is_some()).cloned().collect();
+    if tied.is_empty() {
+        return;
+    }
+    let merges: Vec<_> = progress.transactions().filter(|(_, txid, _)| is_merge(books, *txid, None)).collect();
     // The orders of a batch share their transaction, which is read only once.
     let mut paid = BTreeMap::new();
     let mut replaced = BTreeSet::new();
     for mut life in tied {
         let Some(tie) = &mut life.tie else { continue };
         tie.spend.take_if(|spend| progress.replaces(spend.height));
-        if let Some((height, txid, transaction)) = progress.spender(&tie.coin()) {
+        let merge = merges.iter().copied().find(|(_, txid, _)| is_merge(books, *txid, Some(tie.coin())));
+        if let Some((height, txid, transaction)) = progress.spender(&tie.coin()).or(merge) {
             // Only version 0.6 has tied pushes to their funding.
             let msat = if life.payee == Purpose::push() && life.proof == Some(Bytes(txid.to_byte_array())) {
                 life.granted_msat
@@ -169,6 +204,30 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
     if !replaced.is_empty() {
         closing::forget_fundings(books, &replaced);
     }
+}
+
+/// Notes that a transaction excludes a coin without spending it, because its block will not show that.
+///
+/// If the notes have no room, the order stays in use after the merge has confirmed. It still pays only once.
+fn note_merge(books: &mut dyn Books, txid: Txid, coin: OutPoint) {
+    for key in [merge_key(txid, None), merge_key(txid, Some(coin))] {
+        if quota::check_note(books, &key, Need::CanWait).is_ok() {
+            note(books, key, 0, REMEMBERED_MS);
+        }
+    }
+}
+
+/// Whether a transaction was noted for this coin, or for any.
+fn is_merge(books: &dyn Books, txid: Txid, coin: Option<OutPoint>) -> bool {
+    let key = merge_key(txid, coin);
+    // These notes never move to the archive, and a block must not wait for that.
+    let note = books.orders(key.bucket()).and_then(|notes| notes.0.get(&key));
+    // A pass can name any note, and must not end a grant.
+    note.is_some_and(|note| note.kind == Kind::Ordered)
+}
+
+fn merge_key(txid: Txid, coin: Option<OutPoint>) -> Purpose {
+    Purpose::of(b"merge", &coin.map_or_else(|| serialize(&txid), |coin| serialize(&(txid, coin))))
 }
 
 fn paid_msat(transaction: &Transaction) -> BTreeMap<Purpose, u64> {
