@@ -45,7 +45,7 @@
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
 #   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the chart upgrades FROM=commit
 #   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=dhcp or firmware runs a part
-#   make layout-test  install `holdfast init --example` with a container for each machine, and run a drill; as root
+#   make layout-test  follow high-availability.md with a container for each machine, and lose each; as root
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 
 CARGO ?= cargo

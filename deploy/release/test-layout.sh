@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# test-layout.sh PROGRAMS: installs `holdfast init --example` on regtest, with a container for each machine. Needs root.
+# test-layout.sh PROGRAMS: follows docs/how-to/high-availability.md on regtest, with a container for each machine. Needs root.
 # The operator's computer, the desk, also has the miner, a peer, the Alertmanager, and the bridge that joins the containers.
 set -Eeuo pipefail
 shopt -s inherit_errexit
@@ -9,9 +9,11 @@ here=$(dirname "$(readlink -f "$0")")
 # shellcheck source-path=SCRIPTDIR source=test/container.sh
 . "$here/test/container.sh"
 
-readonly HOSTS=(desk {chain,chain-2,{db,guard}-{1,2,3},{signer,front}-{1,2},replica-{a,b},shop,monitor}.example)
+readonly HOSTS=(desk {replica-{a,b},{db,guard}-3,{signer,shop,front}-{1,2}}.example)
 readonly NETWORK=192.0.2
 declare -A inits nspawns cgroups
+# The monitor watches six programs, and its own export.
+targets=7
 
 main() {
   [ $# -eq 1 ] || die 64 "pass the folder of the five programs: test-layout.sh target/debug"
@@ -19,9 +21,9 @@ main() {
   programs=$1 work=$(mktemp -d /var/tmp/holdfast-layout.XXXXXX)
   trap clean_up EXIT
   local step
-  for step in create_image boot_all start_neighbours install_the_example get_paid_and_pay doctor_finds_no_risk \
-    rotate_on_every_machine databases_accept_only_new_certificates new_connections_work lose_a_signer an_alert_arrives \
-    a_drill_passes; do
+  for step in create_image boot_all start_neighbours follow_the_page get_paid_and_pay doctor_finds_no_risk \
+    lose_each_machine add_fronts rotate_on_every_machine databases_accept_only_new_certificates new_connections_work \
+    an_alert_arrives a_drill_passes; do
     "$step"
     echo "ok: ${step//_/ }"
   done
@@ -34,6 +36,10 @@ create_image() {
   DEBIAN_FRONTEND=noninteractive chroot "$machine" sh -ec 'apt-get update; apt-get install python3-venv libllvm14 locales' >/dev/null
   "$here/debs.sh" "$programs" "$machine/opt/test" >/dev/null
   cp "$here"/{common.sh,test/*.sh} "$machine/opt/test/"
+  cp -r "$repository/docs/how-to" "$machine/opt/test/"
+  # PAM cannot set a login's audit id in a container.
+  echo 'UsePAM no' >"$machine/etc/ssh/sshd_config.d/test.conf"
+  echo 'StrictHostKeyChecking accept-new' >"$machine/etc/ssh/ssh_config.d/test.conf"
   install -m 755 "$("$repository/deploy/local/scripts/bitcoind.sh")" "$machine/usr/local/bin/bitcoind"
   rm "$machine"/etc/systemd/system/timers.target.wants/*
   for i in "${!HOSTS[@]}"; do echo "$NETWORK.$((i + 1)) ${HOSTS[i]}"; done >>"$machine/etc/hosts"
@@ -67,21 +73,41 @@ start_neighbours() {
   on desk systemctl --quiet mask prometheus-alertmanager.service
   on desk apt_get install postgresql prometheus-alertmanager
   on desk systemd-run --quiet prometheus-alertmanager --cluster.listen-address=
-  for host in {chain,chain-2,signer-1,signer-2}.example; do
+  for host in {replica-a,replica-b,signer-1,signer-2}.example; do
     copy desk /srv/bitcoind/bitcoin.conf "$host" /srv
     on "$host" systemd-run --quiet bitcoind -regtest -datadir=/srv -connect=$NETWORK.1 \
-      -rpcport=8332 -rpcbind=0.0.0.0 -rpcallowip=$NETWORK.0/24
+      -rpcport=38332 -rpcbind=0.0.0.0 -rpcallowip=$NETWORK.0/24
   done
-  on desk eval 'apt_get install /opt/test/holdfast{,-postgres,-node,-signer}_*.deb'
+  on desk eval 'apt_get install /opt/test/holdfast{,-node,-signer}_*.deb'
   on desk systemctl start postgresql
   on desk start_shop alone >/dev/null
 }
 
-install_the_example() {
-  on desk as_operator "holdfast init --example | sed '/^network/s/bitcoin/regtest/' >machines.toml" \
+follow_the_page() {
+  local host
+  on desk as_operator "mkdir .ssh && ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519" 'ln -s /opt/test/*.deb .' \
     "sed 's/^/holdfast:/' bitcoind.password >watchtower.login"
-  install_everywhere ''
-  [ "$(on db-1.example busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager RemoveIPC)" = 'b false' ]
+  for host in "${HOSTS[@]:1}"; do
+    install -D -m 600 "$work/desk/home/operator/.ssh/id_ed25519.pub" "$work/$host/root/.ssh/authorized_keys"
+  done
+  on desk block toml high-availability '1. Describe the machines' | install -m 644 /dev/stdin "$work/desk/home/operator/machines.toml"
+  follow '2. Send each machine its folder'
+  # To save time, only one machine installs Patroni with pip.
+  on replica-a.example quietly setup/install.sh --only-database
+  for host in {replica-b,signer-{1,2},{db,guard}-3}.example; do
+    copy replica-a.example /opt/holdfast-postgres/patroni "$host" /opt/holdfast-postgres
+  done
+  follow '3. Start the databases'
+  follow '4. Create the keys'
+  follow '4. Create the keys' 2
+  follow '5. Start the rest'
+  follow '5. Start the rest' 2
+  [ "$(on db-3.example busctl get-property org.freedesktop.login1 /org/freedesktop/login1 org.freedesktop.login1.Manager RemoveIPC)" = 'b false' ]
+}
+
+follow() { # follow <heading> [<number of the block>]
+  on desk quietly page high-availability "$@" </dev/null
+  echo "followed: $1"
 }
 
 # As docs/how-to/install.md says: in the order that init prints, with the commands that it names.
@@ -92,13 +118,6 @@ install_everywhere() { # install_everywhere <options of init>
     name=${folder##*/} host=${folder##*/} user=root place=/srv/${folder##*/}
     [[ $name != operator-* ]] || host=desk user=operator
     copy desk "/home/operator/$folder" "$host" /srv
-    if [ -z "$1" ]; then
-      case $name in
-        db-[23].* | guard-*) copy db-1.example /opt/holdfast-postgres/patroni "$host" /opt/holdfast-postgres ;; # saves time
-        signer-2.*) copy signer-1.example /var/lib/holdfast-signer/seed.sealed "$host" "$place" ;;
-        shop.* | operator-*) copy signer-1.example /etc/holdfast/pins.toml "$host" "$place" ;;
-      esac
-    fi
     on "$host" quietly runuser --login "$user" --command "cd $place && ln -s /opt/test/*.deb . && $commands"
     on "$host" rm -r "$place"
     echo "installed $name"
@@ -109,23 +128,49 @@ get_paid_and_pay() {
   on desk fill_wallets "$(on signer-1.example signer reserve address)"
   on desk open_channel us shop 19735 $NETWORK.1
   on desk pay_now 90000
-  on shop.example holdfast-gateway token new shop --role invoice --for curl >"$work/desk/home/operator/shop.curl"
-  copy shop.example /etc/holdfast/gateway/tls.cert desk /etc/holdfast/gateway
+  on shop-1.example holdfast-gateway token new shop --role invoice --for curl >"$work/desk/home/operator/shop.curl"
+  copy shop-1.example /etc/holdfast/gateway/tls.cert desk /etc/holdfast/gateway
   pay_both_ways
 }
 
-pay_both_ways() { on desk eval 'pay; GATEWAY=https://shop.example:9740 get_paid 5000'; }
+pay_both_ways() { on desk eval "pay; GATEWAY=https://${gateway:-shop-1}.example:9740 get_paid 5000"; }
 
 doctor_finds_no_risk() {
-  on monitor.example monitor_watches 8
-  copy monitor.example /var/lib/holdfast-monitor/channels.json desk /srv
+  on shop-1.example monitor_watches "$targets"
+  copy shop-1.example /var/lib/holdfast-monitor/channels.json desk /srv
   on desk wait_for 'no risk' holds 'all(.findings[]; .severity == "note")' us doctor --channel-backup /srv/channels.json
+  # Most missing protections are only notes.
+  on desk quietly holds 'all(.findings[].check; test("unbounded|unlimited|unset|^operator-roles$|^watchtower$") | not)' us doctor
   on desk us doctor --channel-backup /srv/channels.json
+}
+
+# The machines of one round have no role in common, so losing them together is only harder.
+lose_each_machine() {
+  pay_without shop-2 replica-a signer-1 shop-1
+  pay_without shop-1 replica-b signer-2 shop-2
+  pay_without shop-1 db-3 guard-3
+}
+
+pay_without() { # pay_without <gateway to use> <machine>...
+  local name gateway=$1 began=$SECONDS
+  for name in "${@:2}"; do on "$name.example" ip link set eth0 down; done
+  wait_for "payments without ${*:2}" pay_both_ways
+  echo "paid both ways $((SECONDS - began)) seconds after losing ${*:2}"
+  for name in "${@:2}"; do on "$name.example" ip link set eth0 up; done
+  doctor_finds_no_risk >/dev/null
+}
+
+add_fronts() {
+  on desk sed -i '1i fronts = ["front-1.example", "front-2.example"]' /home/operator/machines.toml
+  install_everywhere ''
+  targets=$((targets + 2))
+  doctor_finds_no_risk
+  pay_both_ways
 }
 
 rotate_on_every_machine() {
   local payer host also
-  for host in {db,guard}-1.example; do copy "$host" /etc/holdfast-postgres/etcd "$host" /srv/last-year; done
+  for host in {db,guard}-3.example; do copy "$host" /etc/holdfast-postgres/etcd "$host" /srv/last-year; done
   while [ ! -e "$work/rotated" ]; do pay_both_ways; echo >>"$work/rounds"; done &
   payer=$!
   for also in passwords passphrase certificates; do install_everywhere "--rotate authority,$also"; done
@@ -136,7 +181,7 @@ rotate_on_every_machine() {
 
 databases_accept_only_new_certificates() {
   local server port
-  for server in {db,guard}-{1,2,3}.example; do
+  for server in {replica-{a,b},signer-{1,2},{db,guard}-3}.example; do
     for port in 5432 8008 2379 2380; do
       call_database "$server" $port /etc/holdfast-postgres >/dev/null
       ! call_database "$server" $port /srv/last-year &>/dev/null || die 1 "$server:$port accepts the old authority"
@@ -144,8 +189,9 @@ databases_accept_only_new_certificates() {
   done
 }
 
-call_database() { # call_database <server> <port> <folder on the cluster's first machine>
-  local client=${1%-*}-1.example own=$3/etcd/machine ca=/etc/holdfast-postgres/ca.pem
+call_database() { # call_database <server> <port> <folder on the cluster's third machine>
+  local client=guard-3.example own=$3/etcd/machine ca=/etc/holdfast-postgres/ca.pem
+  [[ $1 =~ ^(signer|guard) ]] || client=db-3.example
   if [ "$2" = 5432 ]; then
     on "$client" psql -c 'SELECT 1' "host=$1 user=postgres sslmode=verify-full sslrootcert=$ca sslcert=$own.pem sslkey=$own.key"
   else
@@ -156,7 +202,7 @@ call_database() { # call_database <server> <port> <folder on the cluster's first
 # Open connections have outlasted the rotation, so only new ones show that the new secrets work.
 new_connections_work() {
   local host
-  for host in {db,guard}-1.example; do
+  for host in {db,guard}-3.example; do
     on "$host" holdfast-postgres switchover | grep 'Successfully switched over'
     pay_both_ways
   done
@@ -165,25 +211,21 @@ new_connections_work() {
   doctor_finds_no_risk
 }
 
-lose_a_signer() {
-  on signer-1.example ip link set eth0 down
-  pay_both_ways
-}
-
 an_alert_arrives() {
-  on shop.example systemctl stop holdfast-gateway
+  gateways stop
   # The rule itself waits for two minutes.
   PATIENCE=240 wait_for 'the alert' alertmanager_has HoldfastNoGateway
 }
 
 a_drill_passes() {
-  on signer-1.example ip link set eth0 up
-  on shop.example systemctl start holdfast-gateway
+  gateways start
   doctor_finds_no_risk
   on desk us drill --alertmanager alertmanager.example:9093 --channel-backup /srv/channels.json
   alertmanager_has HoldfastDrill
   pay_both_ways
 }
+
+gateways() { on shop-1.example systemctl "$1" holdfast-gateway && on shop-2.example systemctl "$1" holdfast-gateway; }
 
 alertmanager_has() { on desk amtool --alertmanager.url=http://127.0.0.1:9093 alert query "$1" | grep "$1"; }
 

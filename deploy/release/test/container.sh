@@ -15,7 +15,7 @@ need_containers() {
 
 # Postgres, Patroni and Prometheus are missing, as on a new machine. apt and pip find them in /opt/mirror.
 create_machine() {
-  local suite cache installed=systemd,dbus,man-db,procps,curl,jq,sudo,iproute2,softhsm2
+  local suite cache installed=systemd,dbus,man-db,procps,curl,jq,sudo,iproute2,softhsm2,openssh-server
   local offered='postgresql prometheus prometheus-alertmanager etcd-server etcd-client pgbackrest python3-venv'
   local patroni=$repository/deploy/postgres/patroni.txt
   # The programs need the C library of the release that built them.

@@ -26,14 +26,20 @@ as_operator() { runuser --login operator --command "set -exo pipefail; $(printf 
 
 # Runs a block of commands from the manual, on regtest.
 page() { # page <name> <heading> [<number of the block> [<sed script>]]
-  local block
-  block=$(awk -v heading="$2" -v wanted="${3:-1}" '
+  local commands
+  commands=$(block sh "$@") || return
+  as_operator "$commands"
+}
+
+block() { # block <language> <arguments of page>...
+  local text
+  text=$(awk -v start="^\`\`\`$1" -v heading="$3" -v wanted="${4:-1}" '
     /^```$/ { inside = 0 }
     inside { print; next }
     /^#+ / { sub(/^#+ /, ""); here = $0 == heading }
-    here && /^```sh/ { inside = ++number == wanted }' "/opt/test/how-to/$1.md")
-  [ -n "$block" ] || die 1 "$1.md has no such commands under '$2'"
-  as_operator "$(sed -e s/signet/regtest/ -e "${4:-}" <<<"$block")"
+    here && $0 ~ start { inside = ++number == wanted }' "/opt/test/how-to/$2.md")
+  [ -n "$text" ] || die 1 "$2.md has no such block under '$3'"
+  sed -e s/signet/regtest/ -e "${5:-}" <<<"$text"
 }
 
 # shellcheck disable=SC2120

@@ -87,5 +87,5 @@ impl Description {
 }
 
 fn aws_role() -> String {
-    "give the machine the role SignerRole, and the service the drop-in aws.conf: docs/how-to/custody/aws.md".into()
+    "give the machine the role SignerRole: docs/how-to/custody/aws.md".into()
 }
