@@ -142,8 +142,8 @@ rules! {
     }
 
     "The whole node" {
-        /// A forward, or anything else without an order, that does not fit into its part of the loss bound. With a
-        /// bound, also a new channel without a place or without anchors, and more HTLCs than a channel has slots.
+        /// A forward, or anything else without an order, that does not fit into its part of the loss bound. Also
+        /// a new channel without a place or without anchors, and more HTLCs than a channel has slots.
         LossBound = "loss-bound",
         /// A payment of yours without an order, while forwards in flight take its room in the bound. The node asks again until the
         /// payment's time is up, so this is no fault, and raises no alert.
@@ -160,16 +160,16 @@ rules! {
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
         PaymentExpiry = "payment-expiry",
-        /// Without a bound: holding more in a channel than a penalty would bring, because an old commitment of the peer is
+        /// On older nodes: holding more in a channel than a penalty would bring, because an old commitment of the peer is
         /// mostly fee.
         Penalty = "penalty",
         /// An outgoing HTLC that has expired, or that could tie up your money for weeks.
         HtlcExpiry = "htlc-expiry",
         /// Too much money in HTLCs without an output. If the channel closes, miners get it.
         DustExposure = "dust-exposure",
-        /// Without a bound: the same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
+        /// On older nodes: the same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
         HtlcFees = "htlc-fees",
-        /// An excessive fee rate for a commitment, if you pay the fee. With a bound, also an excessive fee of a commitment
+        /// An excessive fee rate for a commitment, if you pay the fee. Also an excessive fee of a commitment
         /// or a close, whoever pays it.
         CommitmentFeerate = "commitment-feerate",
     }
@@ -179,10 +179,10 @@ rules! {
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee, and too many fees in one day. With a loss bound, splitting coins also counts with the fee for
+        /// An excessive fee, and too many fees in one day. Splitting coins also counts with the fee for
         /// spending the additional ones.
         OnchainFee = "onchain-fee",
-        /// With a loss bound and a watchtower, a replica's penalty for the peer's balance in the first half of its delay. The
+        /// While a watchtower runs, a replica's penalty for the peer's balance in the first half of its delay. The
         /// watchtower takes that, so this is no fault, and raises no alert.
         PenaltyDeferred = "penalty-deferred",
         /// A cooperative close that pays your balance to somebody else.
@@ -191,7 +191,7 @@ rules! {
 
     "Orders, invoices and blocks" {
         /// An order that has expired, is for another node, or is not signed by an operator who may sign orders. Paying
-        /// an order for an offer to an invoice that has expired. With a loss bound, signing a message without an order.
+        /// an order for an offer to an invoice that has expired. Signing a message without an order.
         Order = "order",
         /// An order, or a call that loosens a limit, while it waits for its approvers or for the policy's delay.
         ApprovalPending = "approval-pending",

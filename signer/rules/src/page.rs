@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::Path};
 
-use super::{Blocks, Rule, RulesConfig, TOPICS, allowance::LEAST_SAT, chain::MOST_BLOCKS, ledger::cost::EXPIRY_DELTA};
+use super::{Blocks, Rule, RulesConfig, TOPICS, chain::MOST_BLOCKS, ledger::cost::EXPIRY_DELTA};
 
 /// `HOLDFAST_WRITE_DOCS=1` writes the page.
 #[test]
@@ -17,7 +17,7 @@ signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
 allowance** is one budget for several rules: they refuse only what costs more than is left of it. By default it is 5 %
-of the bound. Without a bound, it is 5 % of your balance in channels, and at least {LEAST_SAT}sat. [You can change it](../how-to/limits.md).
+of the bound. [You can change it](../how-to/limits.md). Some rules differ on [older nodes](older-nodes.md).
 
 *Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*
 "
