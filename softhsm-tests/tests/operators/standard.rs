@@ -34,7 +34,7 @@ async fn p7_a_node_without_protections_pays_through_a_takeover_and_the_doctor_na
     let builder = Scene::builder().default_allowance().without(Protection::All, "older nodes have none");
     let scene = Scene::start(builder).await?.open_channels().await?;
     let missing = missing_protections(&scene.cli(&["doctor"]).stdout)?;
-    assert_eq!(missing, ["loss-unbounded", "operator-roles", "watchtower"].into());
+    assert_eq!(missing, ["approvers-unset", "loss-unbounded", "operator-roles", "pins-unset", "watchtower"].into());
 
     let mut stream = scene.stream().await?;
     stream.settles_after(&scene, Instant::now()).await?;
@@ -46,13 +46,15 @@ async fn p7_a_node_without_protections_pays_through_a_takeover_and_the_doctor_na
 
 /// Returns the findings in the output of `holdfast doctor --json` that name a missing protection.
 pub fn missing_protections(report: &[u8]) -> Result<BTreeSet<&'static str>> {
-    const CHECKS: [&str; 6] = [
+    const CHECKS: [&str; 8] = [
         "loss-unbounded",
         "channels-unlimited",
         "repayments-unlimited",
         "watchtower",
         "operator-roles",
         "gateway-uncapped",
+        "approvers-unset",
+        "pins-unset",
     ];
     let report: Value = serde_json::from_slice(report)?;
     let findings = report["findings"].as_array().with_context(|| format!("no findings in {report}"))?;
