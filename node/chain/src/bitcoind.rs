@@ -1,13 +1,13 @@
 //! The replica's bitcoinds as one: each question goes to those that can answer it, and gets the best answer.
 
 use std::{
-    io, slice,
+    io,
     sync::Arc,
     time::{Duration, Instant},
 };
 
 use bitcoin::{
-    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid,
+    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid, Witness,
     consensus::encode::{deserialize_hex, serialize_hex},
 };
 use holdfast_bitcoind::{Endpoint, Failure, Method, NOT_FOUND, Rpc, printable};
@@ -20,9 +20,9 @@ use serde_json::{Value, json};
 use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
-    cluster,
     fleet::{self, Audit, Fleet, SCAN, Sent},
     position::Position,
+    replacement::{self, Evicted},
     view::{Info, Status, View},
 };
 
@@ -185,7 +185,27 @@ impl Bitcoind {
 
     /// Whether any mempool would accept the transaction now. bitcoind does not relay it.
     pub async fn would_accept(&self, tx: &Transaction) -> io::Result<Sent> {
-        let allows: fn(&Value) -> bool = |answer| answer[0]["allowed"] == true;
+        self.test_accept(tx, |answer| answer[0]["allowed"] == true).await
+    }
+
+    /// The same for an unsigned transaction that spends these `coins`, each either P2WPKH or taproot.
+    ///
+    /// It gets placeholders as large as any signature. bitcoind checks scripts last, so a failure there means that all
+    /// else has passed. Each version of Bitcoin Core has other words around "script-verify-flag".
+    pub async fn would_accept_once_signed(&self, unsigned: &Transaction, coins: &[TxOut]) -> io::Result<Sent> {
+        let mut tx = unsigned.clone();
+        for (input, coin) in tx.input.iter_mut().zip(coins) {
+            input.witness = match coin.script_pubkey.is_p2tr() {
+                true => Witness::from_slice(&[[1; 64]]),
+                false => Witness::from_slice(&[&[1; 72][..], &[2; 33]]),
+            };
+        }
+        let fails_last =
+            |answer: &Value| answer[0]["reject-reason"].as_str().is_some_and(|why| why.contains("script-verify-flag"));
+        self.test_accept(&tx, fails_last).await
+    }
+
+    async fn test_accept(&self, tx: &Transaction, allows: fn(&Value) -> bool) -> io::Result<Sent> {
         let answers = self.ask_synced(Method::TestMempoolAccept, &[json!([serialize_hex(tx)])], allows).await?;
         if answers.iter().any(allows) {
             return Ok(Sent::Accepted);
@@ -195,37 +215,9 @@ impl Bitcoind {
         Ok(Sent::Rejected(printable(why.unwrap_or("bitcoind gave no reason"))))
     }
 
-    /// Whether a rejected transaction can wait for a block, because a full cluster keeps it or an ancestor out of the
-    /// mempool. Sends its unconfirmed `ancestors`, in which parents must precede their children.
-    pub async fn waits_for_room(&self, ancestors: &[Transaction], tx: &Transaction) -> io::Result<bool> {
-        // A block can make room just after a rejection, so a transaction that has room gets a second try.
-        for ancestor in ancestors {
-            let alone = slice::from_ref(ancestor);
-            // Unlike a look into the mempool, this also succeeds if a block has just taken it.
-            if self.send(alone).await? == [Sent::Accepted] {
-                continue;
-            }
-            if self.lacks_room(ancestor).await? {
-                return Ok(true);
-            }
-            if self.send(alone).await? != [Sent::Accepted] {
-                return Ok(false);
-            }
-        }
-        Ok(self.lacks_room(tx).await? || self.would_accept(tx).await? == Sent::Accepted)
-    }
-
-    async fn lacks_room(&self, tx: &Transaction) -> io::Result<bool> {
-        Ok(self.fleet.each(self.fleet.synced().await?, move |rpc| cluster::is_full(rpc, tx)).await?.contains(&true))
-    }
-
-    /// How many connected transactions a mempool takes. Bitcoin Core before 31 does not report it, and takes 25 by default.
-    pub async fn cluster_limit(&self) -> io::Result<usize> {
-        let answers = self.ask_synced(Method::GetMempoolInfo, &[], |_| true).await?;
-        Ok(answers
-            .iter()
-            .find_map(|info| usize::try_from(info["limitclustercount"].as_u64()?).ok())
-            .unwrap_or(cluster::DEFAULT_COUNT))
+    /// What a replacement of these transactions must outbid, in the mempool of the first synced bitcoind.
+    pub async fn evicted_with(&self, replaced: &[Txid]) -> io::Result<Evicted> {
+        self.fleet.first(self.fleet.synced().await?, move |rpc| replacement::evicted(rpc, replaced)).await
     }
 
     /// Whether the transaction is in any mempool.

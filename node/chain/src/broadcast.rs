@@ -129,9 +129,9 @@ struct TooCheap(HashMap<Txid, Transaction>);
 
 impl TooCheap {
     fn note(&mut self, tx: &Transaction, outcome: &Sent) {
-        match outcome {
-            Sent::Rejected(why) if why.contains("fee not met") => self.0.insert(tx.compute_txid(), tx.clone()),
-            _ => self.0.remove(&tx.compute_txid()),
+        match outcome.is_too_cheap() {
+            true => self.0.insert(tx.compute_txid(), tx.clone()),
+            false => self.0.remove(&tx.compute_txid()),
         };
     }
 

@@ -295,7 +295,12 @@ fn subject(method: &str, request: Bytes) -> Result<Thing, Status> {
         "GetOffer" => (OwnedKind::Offer, decode::<v1::GetOfferRequest>(request)?.offer_id),
         "DisableOffer" => (OwnedKind::Offer, decode::<v1::DisableOfferRequest>(request)?.offer_id),
         "SetLabel" => on_chain(&decode::<v1::SetLabelRequest>(request)?.reference),
-        "BumpTransaction" => on_chain(&decode::<v1::BumpTransactionRequest>(request)?.txid),
+        "BumpTransaction" => match decode::<v1::BumpTransactionRequest>(request)? {
+            bump if bump.chain => {
+                return Err(Status::permission_denied("chain concerns all clients: use a token without a scope"));
+            }
+            bump => on_chain(&bump.txid),
+        },
         _ => {
             return Err(Status::permission_denied(format!(
                 "{method} concerns all clients: use a token without a scope"

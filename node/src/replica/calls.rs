@@ -299,10 +299,8 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        if let Some(sent) = self.0.lost_withdrawal(&request).await? {
-            return Ok(sent);
-        }
-        self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await
+        let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
+        self.0.onchain.unless_lost(&request, send).await
     }
 
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
@@ -332,7 +330,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn quote_fee(&self, request: v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error> {
-        block_in_place(|| self.0.onchain.quote(&request))
+        self.0.onchain.quote(&request).await
     }
 
     async fn rescan_wallet(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {

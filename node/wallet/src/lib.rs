@@ -17,7 +17,7 @@ mod wallet;
 pub use addresses::{destinations::Destinations, lookahead::MAX_UNPAID, scripts::Form};
 pub use coins::{Coin, GivenAddress};
 pub use spending::{
-    bump::Bump,
+    bump::{Bump, Outbid},
     claims::ClaimCoin,
     consolidation::Consolidation,
     reservations::Bid,

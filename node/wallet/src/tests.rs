@@ -184,7 +184,14 @@ fn an_immature_block_reward_is_pending_and_unusable() {
     let send = |sat, coins: &[OutPoint], reserve, height| {
         let pays = Pays::Amount(to.clone(), Amount::from_sat(sat));
         let feerate = FeeRate::from_sat_per_vb(1).unwrap();
-        wallet.build_spend(&Spend { pays, coins: coins.to_vec(), feerate, reserve: kept(reserve), height })
+        wallet.build_spend(&Spend {
+            pays,
+            coins: coins.to_vec(),
+            without: vec![],
+            feerate,
+            reserve: kept(reserve),
+            height,
+        })
     };
     let elsewhere = ScriptBuf::new_p2wpkh(&WPubkeyHash::from_byte_array([9; 20]));
     let feerate_sat_per_kw = 250;

@@ -2,7 +2,7 @@
 
 use std::{
     cell::LazyCell,
-    collections::{HashMap, HashSet},
+    collections::{BTreeSet, HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
     time::{SystemTime, UNIX_EPOCH},
 };
@@ -31,10 +31,11 @@ use crate::{
         warm::WarmWallet,
     },
     transactions::{
+        conflicts::{conflicts, load_contested},
         deposits::{DepositTracker, spends},
         graph::Graph,
         mempool,
-        unconfirmed::Unconfirmed,
+        unconfirmed::{Unconfirmed, parents},
     },
 };
 
@@ -59,15 +60,15 @@ pub(crate) struct Inner {
     pub(crate) reservations: Reservations,
     pub(crate) deposits: DepositTracker,
     pub(crate) taproot: Taproot,
-    /// The coins that [`Wallet::avoid_coins`] has named.
-    avoided: HashMap<String, Vec<OutPoint>>,
+    /// The promised coins that claims may take.
+    pub(crate) offered: HashSet<OutPoint>,
+    /// The transactions that [`Wallet::mark_contested`] has named.
+    pub(crate) contested: HashSet<Txid>,
+    /// How many lists of the mempool in succession have lacked each unconfirmed transaction.
+    pub(crate) unlisted: HashMap<Txid, u32>,
 }
 
 impl Inner {
-    pub(crate) fn avoided_coins(&self) -> HashSet<OutPoint> {
-        self.avoided.values().flatten().copied().collect()
-    }
-
     /// Whether the next block may spend the coin. A block reward matures after a hundred blocks.
     pub(crate) fn is_mature(&self, coin: &LocalOutput) -> bool {
         let is_deep = |height: u32| self.wallet.latest_checkpoint().height() + 1 >= height + COINBASE_MATURITY;
@@ -87,6 +88,16 @@ impl Inner {
             && !self.wallet.is_outpoint_locked(coin.outpoint)
     }
 
+    /// Whether a claim can spend the coin.
+    pub(crate) fn may_pay_claim(&self, coin: &LocalOutput) -> bool {
+        self.may_pay(coin) || self.offered.contains(&coin.outpoint)
+    }
+
+    /// Whether a claim or an unsigned transaction holds the coin.
+    pub(crate) fn is_taken(&self, coin: OutPoint) -> bool {
+        self.wallet.is_outpoint_locked(coin) || self.reservations.has(&coin)
+    }
+
     /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming.
     pub(crate) fn purse(&self, reserve: Reserve) -> Purse {
         let (unconfirmed, reserved) = (LazyCell::new(|| Unconfirmed::of(&self.wallet)), self.reservations.coins());
@@ -99,7 +110,7 @@ impl Inner {
                 continue;
             } else if coin.chain_position.is_confirmed() {
                 usable.push(plain);
-            } else if unconfirmed.is_firm(txid) {
+            } else if unconfirmed.is_firm(txid) && !self.contested.contains(&txid) {
                 usable.push(Usable { cluster: unconfirmed.cluster_size([txid]), ..plain });
             } else {
                 awaited.push(plain);
@@ -242,7 +253,16 @@ impl Wallet {
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
         let signs_taproot = Arc::new(AtomicBool::new(false));
         let taproot = Taproot::load(loaded, &wallet.latest_checkpoint(), signs_taproot.clone());
-        let inner = Mutex::new(Inner { wallet, records, reservations, deposits, taproot, avoided: HashMap::new() });
+        let inner = Mutex::new(Inner {
+            wallet,
+            records,
+            reservations,
+            deposits,
+            taproot,
+            offered: HashSet::new(),
+            contested: load_contested(loaded),
+            unlisted: HashMap::new(),
+        });
         let this = Self { inner, kv, tell: None, lookahead: Mutex::default(), signs_taproot };
         this.record(&mut this.lock());
         Ok(this)
@@ -319,23 +339,7 @@ impl Wallet {
 
     /// Frees the coins that were promised to a transaction.
     pub fn release(&self, tx: &Transaction) {
-        let mut inner = self.lock();
-        inner.free_addresses(tx);
-        for input in &tx.input {
-            inner.wallet.unlock_outpoint(input.previous_output);
-        }
-        self.record(&mut inner);
-    }
-
-    /// Makes payments prefer other coins, and keeps these out of consolidations. They replace the coins that were given
-    /// under the same name before. The wallet does not store this.
-    pub fn avoid_coins(&self, name: String, coins: Vec<OutPoint>) {
-        let mut inner = self.lock();
-        if coins.is_empty() {
-            inner.avoided.remove(&name);
-        } else {
-            inner.avoided.insert(name, coins);
-        }
+        self.abandon(tx, &spends(tx));
     }
 
     /// Frees all promised coins except these. A previous leader may have died before it sent their transactions.
@@ -355,7 +359,12 @@ impl Wallet {
         if inner.reservations.sent(&*self.kv, tx) {
             return;
         }
-        inner.wallet.apply_unconfirmed(tx, now);
+        // Among rivals, the one that was seen last counts, and a replacement can come within the same second. Its
+        // originals stay in the wallet, so they count again if a block rules the replacement out.
+        let last_seen = |txid| inner.wallet.tx_graph().get_tx_node(txid)?.last_seen;
+        let rivals = conflicts(&inner.wallet, tx).into_iter().filter_map(last_seen);
+        let seen_at = rivals.map(|at| at + 1).fold(now, u64::max);
+        inner.wallet.apply_unconfirmed(tx, seen_at);
         let known = inner.wallet.get_tx(tx.compute_txid()).map(|tx| tx.chain_position.is_unconfirmed());
         if known.is_some() {
             // The transaction itself spends its coins now, so they need no promise.
@@ -377,6 +386,21 @@ impl Wallet {
     /// The same as packages, which the leader broadcasts at its start and at each block.
     pub fn unconfirmed_packages(&self) -> Vec<Vec<Transaction>> {
         Unconfirmed::of(&self.lock().wallet).packages()
+    }
+
+    /// The unconfirmed ancestors of a transaction, parents before their children.
+    pub fn unconfirmed_ancestors(&self, tx: &Transaction) -> Vec<Transaction> {
+        Unconfirmed::of(&self.lock().wallet).ancestors(tx)
+    }
+
+    /// The unconfirmed transactions whose outputs this one spends.
+    pub fn unconfirmed_parents(&self, tx: &Transaction) -> Vec<Transaction> {
+        let txids: BTreeSet<Txid> = parents(tx).filter(|txid| self.is_unconfirmed(*txid)).collect();
+        txids.into_iter().filter_map(|txid| self.transaction(txid)).collect()
+    }
+
+    pub fn is_unconfirmed(&self, txid: Txid) -> bool {
+        self.lock().wallet.view().unconfirmed.contains(&txid)
     }
 
     /// Whether the signer knows the script as the wallet's. With a loss bound, only change counts.

@@ -1,6 +1,6 @@
 //! Transactions reach the mempool whatever happens to the ones before them.
 
-use bitcoin::{OutPoint, Transaction, consensus::encode::serialize_hex};
+use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, consensus::encode::serialize_hex};
 use holdfast_chain::{FeeEstimates, Outbox, Sent};
 use holdfast_local::ports::Port;
 use serde_json::json;
@@ -33,34 +33,44 @@ async fn p7_no_answer_to_one_transaction_keeps_another_from_the_network() {
     assert_eq!(client.send(std::slice::from_ref(&last)).await.unwrap(), [Sent::Accepted]);
     in_mempool(&network, other, last.compute_txid()).await;
 
-    a_rejected_transaction_waits_only_for_a_full_cluster(&network).await;
+    bitcoind_judges_a_transaction_before_it_is_signed(&network).await;
 }
 
-async fn a_rejected_transaction_waits_only_for_a_full_cluster(network: &Network) {
+async fn bitcoind_judges_a_transaction_before_it_is_signed(network: &Network) {
     let coins = network.coins(2).await;
     let client = network.client(&[direct(network.bitcoind())]).await;
     let output = |tx: &Transaction, vout: u32| OutPoint::new(tx.compute_txid(), vout);
-    // A payee fills the first cluster with many transactions, and the second with one of 99,000 vB.
-    let hops = client.cluster_limit().await.unwrap() as u64 - 2;
-    for (coin, (hops, outputs, sat)) in coins.zip([(hops, 1, 1_000_000), (1, 2300, 500)]) {
-        let root = spend(coin, 1, COIN.to_sat() - 1000);
-        let paid = spend(output(&root, 0), 2, 2_000_000);
-        let dust = spend(output(&paid, 1), 2, 1);
-        let next = spend(output(&paid, 1), 100, 19_000);
-        let mut payees_coin = output(&paid, 0);
-        let mut chain = vec![root, paid];
-        assert!(!client.waits_for_room(&chain, &dust).await.unwrap(), "no block makes dust acceptable");
-        for hop in 0..hops {
-            let filler = spend(payees_coin, outputs, sat - hop * 1000);
-            payees_coin = output(&filler, 0);
-            assert_eq!(client.send(&[filler]).await.unwrap(), [Sent::Accepted]);
+    // The change is P2WPKH and then taproot. A spend of it has this size with the largest signature.
+    let forms = [(format!("0014{}", "11".repeat(20)), 122), (format!("5120{}", "11".repeat(32)), 111)];
+    let floor = network.bitcoind().rpc("getmempoolinfo", &[]).await.unwrap()["minrelaytxfee"].as_f64().unwrap();
+    for (coin, (script, vbytes)) in coins.zip(forms) {
+        let mut paid = spend(coin, 2, COIN.to_sat() / 2 - 1000);
+        paid.output[1].script_pubkey = ScriptBuf::from_hex(&script).unwrap();
+        let verdict = async |fee_sat: u64| {
+            let next = spend(output(&paid, 1), 1, paid.output[1].value.to_sat() - fee_sat);
+            client.would_accept_once_signed(&next, &paid.output[1..]).await.unwrap()
+        };
+        assert_eq!(verdict(1000).await, Sent::Rejected("missing-inputs".into()));
+        assert_eq!(client.send(std::slice::from_ref(&paid)).await.unwrap(), [Sent::Accepted]);
+        let least_sat = (Amount::from_btc(floor).unwrap().to_sat() * vbytes).div_ceil(1000);
+        assert_eq!(verdict(least_sat).await, Sent::Accepted);
+        assert!(verdict(least_sat - 1).await.is_too_cheap());
+
+        // The payee fills the cluster.
+        let mut last = paid.clone();
+        let mut fees = Amount::ZERO;
+        loop {
+            last = spend(output(&last, 0), 1, last.output[0].value.to_sat() - 1000);
+            if client.send(std::slice::from_ref(&last)).await.unwrap() != [Sent::Accepted] {
+                break;
+            }
+            fees += Amount::from_sat(1000);
         }
-        let child = spend(output(&next, 0), 1, 18_000);
-        for waiting in [next, child] {
-            assert_ne!(client.would_accept(&waiting).await.unwrap(), Sent::Accepted);
-            assert!(client.waits_for_room(&chain, &waiting).await.unwrap());
-            chain.push(waiting);
-        }
+        assert_eq!(client.evicted_with(&[paid.compute_txid()]).await.unwrap().descendant_fees, fees);
+        // Bitcoin Core before 31 would still take one child of up to 10,000 vB.
+        let large = spend(output(&paid, 1), 300, 1000);
+        let full = client.would_accept_once_signed(&large, &paid.output[1..]).await.unwrap();
+        assert!(full != Sent::Accepted && !full.is_too_cheap(), "{full:?}");
     }
 }
 

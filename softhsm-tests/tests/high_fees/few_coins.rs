@@ -58,10 +58,10 @@ async fn p9_more_claims_than_coins_are_all_funded_and_hold_up_no_withdrawal() {
     broadcast(&scene, sent["txid"].as_str().unwrap().parse().unwrap()).await;
 
     scene.mine(1).await.unwrap();
-    a_payee_who_fills_the_cluster_stops_no_withdrawal(&scene).await;
+    a_bump_outbids_a_payee_who_fills_the_cluster(&scene).await;
 }
 
-async fn a_payee_who_fills_the_cluster_stops_no_withdrawal(scene: &Scene) {
+async fn a_bump_outbids_a_payee_who_fills_the_cluster(scene: &Scene) {
     let send = |address: &str, amount: &str, key: &str| -> Txid {
         let sent = scene.ok(&["wallet", "send", address, amount, "--idempotency-key", key]);
         sent["txid"].as_str().unwrap().parse().unwrap()
@@ -75,12 +75,16 @@ async fn a_payee_who_fills_the_cluster_stops_no_withdrawal(scene: &Scene) {
             break;
         }
     }
-    let second = send(CUSTOMER, "10000000sat", "second");
-    let third = send(CUSTOMER, "11000000sat", "third");
-    assert_eq!(send(CUSTOMER, "10000000sat", "second"), second);
-    assert!(!scene.bitcoind().mempool().await.unwrap().contains(&third), "the cluster must be full");
+    // Bitcoin Core before 31 takes one more child.
+    scene.cli(&["wallet", "send", CUSTOMER, "10000000sat"]);
+    let refused = scene.fails(&["wallet", "send", CUSTOMER, "11000000sat", "--idempotency-key", "next"]);
+    assert!(refused.contains("change-unconfirmed"), "{refused}");
+    let command = refused.split('`').nth(1).unwrap().replace("RATE", "100");
+    let bumped = scene.ok(&command.split(' ').skip(1).collect::<Vec<_>>());
+    let replacement = broadcast(scene, bumped["txid"].as_str().unwrap().parse().unwrap()).await;
+    assert_eq!(send(&payee.to_string(), "60000000sat", "first"), replacement.compute_txid());
     scene.mine(1).await.unwrap();
-    assert_eq!(broadcast(scene, third).await.input[0].previous_output.txid, second);
+    broadcast(scene, send(CUSTOMER, "11000000sat", "next")).await;
 }
 
 async fn broadcast(scene: &Scene, txid: Txid) -> Transaction {

@@ -3,7 +3,8 @@
 use anyhow::{Context, Result};
 use bitcoin::{Address, Amount, Network, ScriptBuf};
 use holdfast_local::Deployment;
-use holdfast_softhsm_tests::{Scene, add_to_configuration};
+use holdfast_softhsm_tests::{Scene, add_to_configuration, rest::Rest};
+use serde_json::json;
 
 /// Confirms `count` deposits. A PSBT has the whole transaction of each coin, so these stay small.
 pub async fn deposit_many(scene: &Scene, count: usize, sat: u64) -> Result<()> {
@@ -63,4 +64,24 @@ async fn p4_a_thousand_payees_of_a_spreadsheet_are_paid_at_the_quoted_fee() {
     assert_eq!(paid.count(), 1000);
     let fee_sat = 12_000_000 - tx.output.iter().map(|output| output.value.to_sat()).sum::<u64>();
     assert_eq!([quote["fee_sat"].as_u64(), sent["fee_sat"].as_u64()], [Some(fee_sat); 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_withdrawal_that_exceeds_the_fee_budget_goes_out_in_the_parts_that_its_refusal_names() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false).protected()).await?;
+    deposit_many(&scene, 75, 1_000_000).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let client = Rest::with_role(&gateway, "spend", &[])?;
+    let payee = Address::p2wsh(&ScriptBuf::new(), Network::Regtest).to_string();
+    let request = |sat: u64| json!({ "addr": payee, "amount": sat, "sat_per_vbyte": 900 });
+    let mut left_sat = 60_000_000;
+    let refusal = client.call("POST /v1/transactions", request(left_sat)).await?.1.to_string();
+    let advice = refusal.split_once("parts of at most ").and_then(|(_, rest)| rest.split_once("sat"));
+    let most_sat: u64 = advice.with_context(|| refusal.clone())?.0.replace('_', "").parse()?;
+    while left_sat > 0 {
+        client.ok("POST /v1/transactions", request(left_sat.min(most_sat))).await?;
+        left_sat = left_sat.saturating_sub(most_sat);
+    }
+    assert_eq!(scene.signer().metric("fees_today_sat").await?, Some(0.0), "the orders pay all fees");
+    Ok(())
 }

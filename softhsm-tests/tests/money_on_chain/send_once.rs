@@ -8,7 +8,10 @@ use bitcoin::{Amount, Txid};
 use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene, cli::answer, onchain::mempool};
-use serde_json::Value;
+use serde_json::{Value, json};
+use tonic::Code;
+
+use super::double_spends::senders_address;
 
 const KEY: &str = "rent-april";
 
@@ -82,17 +85,69 @@ async fn p2_a_repeated_send_returns_the_transaction_with_the_raised_fee() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p2_a_send_is_broadcast_only_after_its_commit() {
+async fn p2_p5_a_signed_send_is_broadcast_after_its_commit_by_the_next_leader_even_after_a_pause() {
     let scene = funded().await;
     let to = address(&scene).await;
+    let signed = crash_after_the_signature(&scene, &to).await;
+    scene.order_signer(scene.signer(), &["pause"]).unwrap();
+    scene.start_replicas().await.unwrap();
+
+    // The signers refuse now, but they have counted it. So nobody may hear that it has failed.
+    let (_, mut client) = scene.leader().await.unwrap();
+    let repeat = v1::SendCoinsRequest {
+        address: to.clone(),
+        amount_sat: Some(60_000),
+        idempotency_key: KEY.into(),
+        ..Default::default()
+    };
+    let repeated = client.send_coins(repeat).await.unwrap_err();
+    let cancelled = client.cancel_withdrawal(v1::CancelWithdrawalRequest { idempotency_key: KEY.into() }).await;
+    for status in [repeated, cancelled.unwrap_err()] {
+        assert!(status.code() == Code::Unavailable && status.message().contains("is pending"), "{status}");
+    }
+    assert_eq!(scene.balance().await.unwrap().onchain_spendable_sat, 2_000_000);
+
+    scene.order_signer(scene.signer(), &["resume"]).unwrap();
+    is_broadcast_alone(&scene, signed).await;
+    is_paid_once(&scene, &to).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_send_that_version_0_6_has_signed_and_discarded_is_paid_from_its_tied_coin() {
+    let scene = funded().await;
+    let to = address(&scene).await;
+    crash_after_the_signature(&scene, &to).await;
+    // That version leaves the signers' record, and a note of its own that expires after a day.
+    let as_before =
+        "UPDATE holdfast.kv SET primary_namespace = 'unsent-withdrawals' WHERE primary_namespace = 'pending-sends'";
+    assert_eq!(scene.postgres().client().await.unwrap().execute(as_before, &[]).await.unwrap(), 1);
+    scene.start_replicas().await.unwrap();
+    // The wallet would prefer this coin, for which the signers have neither an order nor an allowance.
+    scene.fund_all(1, Amount::from_sat(200_000)).await.unwrap();
+    is_paid_once(&scene, &to).await;
+}
+
+/// Repeats the send of [`crash_after_the_signature`].
+async fn is_paid_once(scene: &Scene, to: &str) {
+    let sent = answer(begin(scene, to, "60000sat")).unwrap();
+    is_broadcast_alone(scene, txid(&sent)).await;
+    scene.mine(1).await.unwrap();
+    assert_eq!(answer(begin(scene, to, "60000sat")).unwrap(), sent);
+    assert_eq!(waiting(scene).await, []);
+    let found = scene.bitcoind().rpc("scantxoutset", &[json!("start"), json!([format!("addr({to})")])]).await;
+    assert_eq!(found.unwrap()["total_amount"], 0.0006);
+}
+
+/// Kills all replicas between the signature of a send and its commit. Returns its txid.
+async fn crash_after_the_signature(scene: &Scene, to: &str) -> Txid {
     let mut postgres = scene.postgres().client().await.unwrap();
 
     // This row stops the commit with the key. The leader builds and signs the transaction, and keeps it in its wallet.
     let held = postgres.transaction().await.unwrap();
     let same_key = "INSERT INTO holdfast.payment_keys (key, request, payment_id) VALUES ($1, sha256(''), sha256(''))";
     held.execute(same_key, &[&KEY]).await.unwrap();
-    let mut waiting_send = begin(&scene, &to, "60000sat");
-    let lost = built(&scene).await.unwrap();
+    let mut waiting_send = begin(scene, to, "60000sat");
+    let signed = built(scene).await.unwrap();
     // At each block, the wallet broadcasts its unconfirmed transactions again. This one must wait for its commit.
     scene.bitcoind().mine(1).await.unwrap();
     let height = scene.bitcoind().height().await.unwrap();
@@ -104,29 +159,94 @@ async fn p2_a_send_is_broadcast_only_after_its_commit() {
         })
         .await
         .unwrap();
-    assert_eq!(waiting(&scene).await, [], "the transaction was broadcast before its commit");
+    assert_eq!(waiting(scene).await, [], "the transaction was broadcast before its commit");
 
-    // The leader dies, and the next one does not know the transaction. The signature has used up the order, and there is
-    // no allowance. So the repeated call needs the same coin, although another withdrawal comes first.
     waiting_send.kill().unwrap();
     waiting_send.wait().unwrap();
     let (leader, _) = scene.leader().await.unwrap();
-    leader.kill().unwrap();
-    // Postgres would still finish the waiting commit, until the next leader has ended that session.
-    scene.leader().await.unwrap();
+    // The standby goes first, so that it does not take over.
+    let standbys = scene.replicas().iter().filter(|replica| !std::ptr::eq(*replica, leader));
+    standbys.chain([leader]).for_each(|replica| replica.kill().unwrap());
+    // Postgres would still finish the waiting commit.
+    let end = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))";
+    held.execute(end, &[]).await.unwrap();
     held.rollback().await.unwrap();
-    let other = scene.ok(&["wallet", "send", &address(&scene).await, "60000sat", "--fee-rate", "2"]);
-    is_broadcast_alone(&scene, txid(&other)).await;
-    scene.mine(1).await.unwrap();
-    let sent = answer(begin(&scene, &to, "60000sat")).unwrap();
-    is_broadcast_alone(&scene, txid(&sent)).await;
-    assert_eq!(answer(begin(&scene, &to, "60000sat")).unwrap(), sent);
-    leader.start().await.unwrap();
-    scene.mine(1).await.unwrap();
-    assert_eq!(waiting(&scene).await, []);
-    println!("{lost} was never committed or broadcast; {} was sent instead", txid(&sent));
-    let spent = 120_000 + sent["fee_sat"].as_i64().unwrap() + other["fee_sat"].as_i64().unwrap();
-    assert_eq!(scene.balance().await.unwrap().onchain_confirmed_sat, 3_000_000 - spent);
+    signed
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_descendants_of_an_original_resume_if_it_confirms_instead_of_their_merge() {
+    let scene = funded().await;
+    let to = address(&scene).await;
+    // The first takes all three coins, so the others need its change.
+    let requests = [("a", 2_100_000), ("b", 50_000), ("c", 50_000)];
+    let send_all = || {
+        requests.map(|(key, sat)| {
+            let amount = format!("{sat}sat");
+            let sent = scene.ok(&["wallet", "send", &to, &amount, "--fee-rate", "2", "--idempotency-key", key]);
+            assert_eq!(sent["amount_sat"], sat);
+            sent
+        })
+    };
+    let txids = || send_all().each_ref().map(txid);
+    let merge = |txid: Txid| scene.ok(&["wallet", "bump", &txid.to_string(), "--fee-rate", "20", "--chain"]);
+    let originals = send_all();
+    let [a, b, c] = originals.each_ref().map(txid);
+    assert!(scene.fails(&["wallet", "bump", &b.to_string(), "--fee-rate", "20"]).contains("--chain"));
+    let merged = merge(b);
+    assert_eq!(merged["replaced_txids"].as_array().unwrap().len(), 3);
+    let raised = txid(&scene.ok(&["wallet", "bump", &txid(&merged).to_string(), "--fee-rate", "30"]));
+    is_broadcast_alone(&scene, raised).await;
+    assert_eq!(txids(), [raised; 3]);
+
+    scene.take_over().await.unwrap();
+    scene
+        .bitcoind()
+        .rpc("generateblock", &[json!(senders_address()), json!([originals[0]["transaction"]])])
+        .await
+        .unwrap();
+    let is_resumed = async || scene.bitcoind().unconfirmed(c).await.map(Probe::Ready);
+    scene.wait_for("the descendants", PROMPT, is_resumed).await.unwrap();
+    assert_eq!(txids(), [a, b, c]);
+    let rest = txid(&merge(c));
+    is_broadcast_alone(&scene, rest).await;
+    scene.mine(6).await.unwrap();
+    assert_eq!(txids(), [a, rest, rest]);
+    assert!(scene.balance().await.unwrap().failed_send_txids.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn fundings_consolidations_batches_and_quotes_ask_bitcoind_first() {
+    let scene = funded().await;
+    scene.fund_all(10, Amount::from_sat(1_000_000)).await.unwrap();
+    scene.fund_all(1, Amount::from_sat(50_000_000)).await.unwrap();
+    let to = address(&scene).await;
+    let dropped = txid(&answer(begin(&scene, &to, "20000000sat")).unwrap());
+    is_broadcast_alone(&scene, dropped).await;
+    scene.bitcoind().reconfigure(&["minrelaytxfee=0.0001"]).await.unwrap();
+    let is_listed = async || {
+        let listed = scene.balance().await?.dropped_send_txids;
+        Ok(Probe::when(listed == [dropped.to_string()], (), || format!("{listed:?}")))
+    };
+    scene.wait_for("the dropped withdrawal", PROMPT, is_listed).await.unwrap();
+
+    let peer = format!("{}@{}", scene.alice().node_id(), scene.alice().address());
+    let payouts = [to, address(&scene).await].map(|address| format!("{address}=2500000sat"));
+    let open = ["channel", "open", &peer, "5000000sat"];
+    let batch = |verb| ["wallet", verb, &payouts[0], &payouts[1]];
+    let signatures = || scene.journal().unwrap().iter().filter(|it| it["call"] == "sign-wallet-psbt").count();
+    for command in [&open[..], &batch("send-many"), &["wallet", "consolidate"]] {
+        let refused = scene.fails(&[command, &["--fee-rate", "5"]].concat());
+        assert!(refused.contains("bitcoind would reject it"), "{refused}");
+    }
+    assert_eq!(signatures(), 1);
+
+    // The dropped change would save each of them five inputs.
+    let [quote, sent, _] = [batch("quote"), batch("send-many"), open]
+        .map(|command| scene.ok(&[&command[..], &["--fee-rate", "30"]].concat()));
+    assert_eq!(quote["fee_sat"], sent["fee_sat"]);
+    let are_relayed = async || Ok(Probe::when(waiting(&scene).await.len() == 2, (), String::new));
+    scene.wait_for("the batch and the funding", PROMPT, are_relayed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -19,6 +19,13 @@ pub enum Sent {
     Rejected(String),
 }
 
+impl Sent {
+    /// Whether the transaction pays less than the mempool's minimum fee rate.
+    pub fn is_too_cheap(&self) -> bool {
+        matches!(self, Self::Rejected(why) if why.contains("fee not met") || why.contains("mempool full"))
+    }
+}
+
 pub struct Job {
     package: Arc<[Transaction]>,
     /// Absent if nobody waits for this bitcoind's verdicts.

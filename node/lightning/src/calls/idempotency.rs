@@ -13,6 +13,7 @@ use std::{
 use bitcoin::hashes::{Hash, HashEngine, sha256};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
+use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
 
@@ -28,7 +29,7 @@ pub enum Asked {
 }
 
 /// A key, and the hash of the request that it belongs to.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Key {
     pub key: String,
     pub request: [u8; 32],

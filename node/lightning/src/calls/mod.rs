@@ -1,13 +1,15 @@
 //! Code shared by all operator calls. A call returns only after its changes are committed (P2), a request with an
 //! idempotency key is executed once, and a handover refuses all requests for changes. The signer approves all spending.
 //!
-//! Uses `commit`, the store and the signer.
+//! Uses `commit`, the store, the signer, the wallet and the chain.
 
 pub mod backlog;
 pub mod idempotency;
 pub mod limits;
+pub mod mempool;
 pub mod outcomes;
 pub mod parse;
+pub mod pending;
 pub mod waiting;
 
 use std::{
@@ -23,7 +25,7 @@ use holdfast_proto::{
     Message,
     error::Error,
     quorum,
-    signer::v1::{GiveUp, PaymentNote, SignedOrder, approve_request::What},
+    signer::v1::{GiveUp, OrderOutcome, PaymentNote, SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
@@ -33,6 +35,7 @@ use tokio::{
 
 use self::{
     idempotency::{Asked, Key, Turns},
+    pending::PendingSend,
     waiting::Withdrawal,
 };
 use crate::commit::{kv::BufferedKv, queue::CommitQueue};
@@ -162,6 +165,18 @@ impl Calls {
         if order.is_empty() { Ok(()) } else { self.approve(order, Some(What::GiveUp(GiveUp::default()))).await }
     }
 
+    /// Asks the signers what has become of a request's order, which may be empty.
+    pub async fn outcome_of_order(&self, order: &[u8]) -> Result<OrderOutcome, Error> {
+        let Ok(Some(SignedOrder { order, .. })) = signed_order(order) else { return Ok(OrderOutcome::default()) };
+        let keys = self.keys.clone();
+        let answer = spawn_blocking(move || keys.outcomes_of_orders(&[order])).await;
+        match answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))? {
+            // The signers would never have admitted this order.
+            Err(Error::Misuse { .. }) => Ok(OrderOutcome::default()),
+            outcomes => Ok(outcomes?.pop().unwrap_or_default()),
+        }
+    }
+
     /// Equal orders without a key do not add up, so keep these from showing them until the transaction is signed.
     /// Every caller takes them in the same order, and before [`Self::turn_to_pay_out`].
     pub async fn turns_to_pay(&self, payees: BTreeSet<String>) -> Vec<OwnedMutexGuard<()>> {
@@ -212,14 +227,22 @@ impl Calls {
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
         let reader = self.reader.clone();
+        let kv = self.kv.clone();
         let turn = key.as_ref().map(|key| key.key.clone());
         let whole = async move {
             let asked = match key {
-                Some(key) => match reader.payment_key(&key.key).await? {
-                    Some(known) if key.matches(known.request) => Asked::Before(known.payment_id),
-                    Some(_) => return Err(Error::misuse("idempotency_key", "was used for another request")),
-                    None => Asked::Now(Some(key)),
-                },
+                Some(key) => {
+                    // In this order, because the record is deleted once its key is committed.
+                    let pending = PendingSend::get(&kv, &key.key)?;
+                    match (reader.payment_key(&key.key).await?, pending) {
+                        (Some(known), _) if key.matches(known.request) => Asked::Before(known.payment_id),
+                        (None, None) => Asked::Now(Some(key)),
+                        (None, Some(it)) if it.details.key.as_ref().is_some_and(|own| key.matches(own.request)) => {
+                            return Err(it.error());
+                        }
+                        _ => return Err(Error::misuse("idempotency_key", "was used for another request")),
+                    }
+                }
                 None => Asked::Now(None),
             };
             work(asked).await

@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bitcoin::{Amount, FeeRate, ScriptBuf, TxOut, secp256k1::PublicKey};
+use bitcoin::{Amount, FeeRate, OutPoint, ScriptBuf, TxOut, secp256k1::PublicKey};
 use holdfast_model::{Effect, Opening};
 use holdfast_proto::{
     Message, closing,
@@ -14,7 +14,7 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{Push, approve_request::What},
 };
-use holdfast_wallet::WalletError;
+use holdfast_wallet::{Reserve, WalletError};
 use lightning::util::{
     config::{ChannelHandshakeConfig, UserConfig},
     errors::APIError,
@@ -32,6 +32,7 @@ use crate::{
     calls::{
         idempotency::{Asked, Key},
         limits,
+        mempool::{CHANGE_UNCONFIRMED, Mempool},
         outcomes::Outcomes,
         parse,
     },
@@ -100,7 +101,7 @@ impl Channels {
         let rate = request.fee_rate_sat_per_vb.map(|rate| parse::fee_rate("fee_rate_sat_per_vb", rate)).transpose()?;
         let source =
             if request.external { Source::External } else { Source::Wallet { sat_per_kw: rate.map(sat_per_kw) } };
-        self.check_funds(&channels, source)?;
+        let unusable = self.check_funds(&channels, source).await?;
         block_in_place(|| self.check_places(&channels, &request.channels))?;
         let mut peers = Vec::new();
         for (channel, wanted) in channels.iter().zip(&request.channels) {
@@ -126,6 +127,7 @@ impl Channels {
                     return Err(Error::misuse("funding_id", "was used for another request"));
                 }
                 self.fundings.begin(locked, id, source, channels).map_err(|error| blame(misuse("node_id", error)))?;
+                self.fundings.leave_out(locked, id, unusable);
                 if let Some(key) = key {
                     self.calls.queue().effect(key.stands_for(user_id::to_name(id)));
                 }
@@ -250,8 +252,9 @@ impl Channels {
         })
     }
 
-    /// Checks that the wallet could do its part, so that the peers are not asked in vain.
-    fn check_funds(&self, channels: &[NewChannel], source: Source) -> Result<(), Error> {
+    /// Checks that the wallet and bitcoind would do their part, so that neither peers nor signers are asked in vain.
+    /// Returns the coins that the funding must leave out.
+    async fn check_funds(&self, channels: &[NewChannel], source: Source) -> Result<Vec<OutPoint>, Error> {
         let capacities = || channels.iter().map(|channel| channel.capacity_sat);
         let capacity_sat: u64 = capacities().sum();
         limits::sat("capacity_sat", capacity_sat.cast_signed())?;
@@ -259,17 +262,24 @@ impl Channels {
         let Source::Wallet { sat_per_kw } = source else {
             let missing = reserve.total.to_sat().saturating_sub(self.wallet.balance().spendable_sat);
             let why = format!("needs a reserve for closes in the node's own wallet: deposit {missing}sat first");
-            return if missing == 0 { Ok(()) } else { Err(Error::misuse("capacity_sat", why)) };
+            return if missing == 0 { Ok(Vec::new()) } else { Err(Error::misuse("capacity_sat", why)) };
         };
         let output = |sat| TxOut { script_pubkey: ScriptBuf::new().to_p2wsh(), value: Amount::from_sat(sat) };
-        let Err(refusal) = self.fundings.check(capacities().map(output).collect(), sat_per_kw, reserve) else {
-            return Ok(());
+        let outputs: Vec<TxOut> = capacities().map(output).collect();
+        let preview = |without: &[OutPoint]| {
+            let built = self.fundings.preview(outputs.clone(), sat_per_kw, reserve, without);
+            built.map_err(|refusal| self.lacks_funds(refusal, capacity_sat, reserve))
         };
+        let mempool = Mempool { calls: &self.calls, wallet: &self.wallet, bitcoind: self.fundings.bitcoind() };
+        Ok(mempool.select(preview).await?.1)
+    }
+
+    fn lacks_funds(&self, refusal: WalletError, capacity_sat: u64, reserve: Reserve) -> Error {
         self.divide_after(&refusal);
-        Err(match refusal {
+        match refusal {
             WalletError::ReserveUnconfirmed { .. } => Error::refused(RESERVE_UNCONFIRMED, refusal.to_string()),
             WalletError::TooLarge { .. } => Error::misuse("capacity_sat", refusal.to_string()),
-            WalletError::Wasteful { .. } => Error::refused("change-unconfirmed", refusal.to_string()),
+            WalletError::Wasteful { .. } => Error::refused(CHANGE_UNCONFIRMED, refusal.to_string()),
             _ => {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
                 let why = format!(
@@ -278,7 +288,7 @@ impl Channels {
                 );
                 Error::misuse("capacity_sat", why)
             }
-        })
+        }
     }
 }
 

@@ -1,5 +1,4 @@
-//! Admits the withdrawals of gateways. One commit has a withdrawal's transaction and key, so it needs no record before,
-//! unless it waits for approval.
+//! Admits the withdrawals of gateways, and charges their tokens.
 
 use std::{
     sync::{Arc, MutexGuard, PoisonError, Weak},
@@ -9,7 +8,7 @@ use std::{
 use holdfast_proto::{error::Error, node::v1};
 
 use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
-use crate::calls::waiting::Withdrawal;
+use crate::calls::{pending::PendingSend, waiting::Withdrawal};
 
 impl Gateways {
     /// Runs `send` if the call is admitted or repeated, even if the caller goes away. Its argument says whether it
@@ -57,6 +56,12 @@ impl Gateways {
         while begun.iter().any(|it| it.strong_count() > 0) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        // These outlast their calls, and even their leader.
+        let mut pending = PendingSend::all(&self.kv);
+        pending.retain(|it| it.details.withdrawal.is_some() && !it.is_signed);
+        while pending.iter().any(|it| it.is_stored(&self.kv)) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
     }
 
     fn withdrawing(&self) -> MutexGuard<'_, Vec<Weak<()>>> {
@@ -91,9 +96,11 @@ impl Gateways {
         Ok(is_unused)
     }
 
-    /// Whether nothing has waited or was sent under this key.
+    /// Whether nothing has waited, is pending or was sent under this key.
     async fn is_unused(&self, key: &str) -> Result<bool, Error> {
-        Ok(Withdrawal::get(&self.kv, key)?.is_none() && self.calls.reader().payment_key(key).await?.is_none())
+        Ok(!PendingSend::exists(&self.kv, key)
+            && Withdrawal::get(&self.kv, key)?.is_none()
+            && self.calls.reader().payment_key(key).await?.is_none())
     }
 }
 

@@ -25,12 +25,12 @@ use tokio::{
 use super::{
     Onchain,
     batch::{Pending, show_all},
-    errors::CHANGE_UNCONFIRMED,
     send::Payees,
 };
 use crate::{
     calls::{
         idempotency::Asked,
+        mempool::CHANGE_UNCONFIRMED,
         parse,
         waiting::{State, WaitingWithdrawal, Withdrawal},
     },
@@ -104,10 +104,12 @@ impl Onchain {
                     this.calls.must_sign()?;
                     this.send_now(request, payees, key, token, Some(&waiting)).await.map(drop)
                 }
-                // A leader of release d57b3a5 has sent it.
+                // A leader of release d57b3a5 has sent it, or it was pending until just now.
                 Asked::Before(txid) => {
                     let sent = this.sent_before(Txid::from_byte_array(txid), &payees)?;
-                    let mark = |locked: &CommitLock<'_>| this.mark_sent(locked, &request.idempotency_key, None, &sent);
+                    let mark = |locked: &CommitLock<'_>| {
+                        this.mark_sent(locked, &request.idempotency_key, sent.txid, sent.amount_sat, sent.fee_sat)
+                    };
                     block_in_place(|| this.calls.queue().with_state(mark))
                 }
             }
@@ -189,13 +191,14 @@ impl Onchain {
         Ok(())
     }
 
-    /// Shows the first payee's order. If it or an `earlier` one waits, stores the request, provided its caller wants that.
+    /// Shows the first payee's order. If it or an `earlier` one waits, stores the request, provided that it `may_wait`.
     pub(super) async fn show_last_order(
         &self,
         request: &v1::SendCoinsRequest,
         earlier: Option<Pending>,
         amount_sat: u64,
         token: Option<&str>,
+        may_wait: bool,
     ) -> Result<(), Error> {
         let last = request.more_payouts.len() as u32;
         let last = show_all(last..last + 1, |index| self.calls.show_order(order(request, index))).await?;
@@ -208,7 +211,7 @@ impl Onchain {
                 (index, self.calls.show_order(order(request, index)).await.err().filter(is_pending).unwrap_or(error))
             }
         };
-        if request.send_when_approved {
+        if may_wait {
             self.keep(&WaitingWithdrawal { request: request.clone(), awaited, amount_sat }, token, &error)?;
         }
         Err(error)
@@ -238,13 +241,17 @@ pub(super) fn order(request: &v1::SendCoinsRequest, index: u32) -> &[u8] {
 }
 
 /// What a request's orders say. Only the signers verify them.
-fn ordered(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Payout> {
+pub(super) fn orders(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Order> {
     (0..=request.more_payouts.len() as u32).filter_map(move |index| {
         let signed = SignedOrder::decode(order(request, index)).ok()?;
-        match Order::decode(signed.order.as_slice()).ok()?.what? {
-            What::Payout(payout) => Some(payout),
-            _ => None,
-        }
+        Order::decode(signed.order.as_slice()).ok()
+    })
+}
+
+fn ordered(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Payout> {
+    orders(request).filter_map(|order| match order.what? {
+        What::Payout(payout) => Some(payout),
+        _ => None,
     })
 }
 

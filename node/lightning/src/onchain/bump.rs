@@ -1,29 +1,31 @@
 //! Raises the fee of an unconfirmed transaction.
 
-use std::{str::FromStr, sync::Arc};
+use std::{collections::BTreeSet, str::FromStr, sync::Arc};
 
-use bitcoin::{FeeRate, ScriptBuf, Txid, hashes::Hash};
-use holdfast_model::Effect;
+use bitcoin::{FeeRate, Transaction, Txid, hashes::Hash};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
 };
-use holdfast_wallet::Bump;
-use lightning::sign::EntropySource;
+use holdfast_wallet::{Bump, Outbid};
+use tokio::task::block_in_place;
 
 use super::{
     Onchain,
-    errors::{internal, wallet_error},
+    errors::wallet_error,
+    fate::versions,
     labels::{self, Kind},
-    publish::{Publishing, REPLACED, ReservedCoins, SENDS},
+    publish::ReservedCoins,
 };
 use crate::calls::{
     idempotency::{Asked, Key},
+    mempool::unavailable,
     parse,
+    pending::SendDetails,
 };
 
 impl Onchain {
-    /// Replaces the transaction, or adds a child that pays for both.
+    /// Replaces the transaction or its whole chain, or adds a child that pays for both.
     pub async fn bump(
         self: &Arc<Self>,
         request: v1::BumpTransactionRequest,
@@ -32,16 +34,16 @@ impl Onchain {
         let txid = Txid::from_str(&request.txid).map_err(|_| Error::misuse("txid", "must be 64 hex digits"))?;
         let feerate = parse::fee_rate("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb)?;
         let rate = feerate.to_sat_per_kwu().to_be_bytes();
-        let key = Key::parse(&request.idempotency_key, &[b"bump", &txid.to_byte_array(), &rate])?;
+        let kind: &[u8] = if request.chain { b"bump chain" } else { b"bump" };
+        let key = Key::parse(&request.idempotency_key, &[kind, &txid.to_byte_array(), &rate])?;
+        self.catch_up(&request.idempotency_key).await?;
         let this = self.clone();
         let bumped = self.calls.once(key, move |asked| async move {
-            match asked {
-                Asked::Before(new) => this.bumped_before(txid, Txid::from_byte_array(new)),
-                Asked::Now(key) => {
-                    this.calls.show_optional_order(&request.order).await?;
-                    this.bump_now(txid, feerate, key).await
-                }
-            }
+            let new = match asked {
+                Asked::Before(new) => Txid::from_byte_array(new),
+                Asked::Now(key) => this.bump_now(&request, txid, feerate, key).await?,
+            };
+            this.bumped(txid, new)
         });
         bumped.await
     }
@@ -49,62 +51,124 @@ impl Onchain {
     /// Returns once the new transaction is durable.
     async fn bump_now(
         &self,
+        request: &v1::BumpTransactionRequest,
         txid: Txid,
         feerate: FeeRate,
         key: Option<Key>,
-    ) -> Result<v1::BumpTransactionResponse, Error> {
-        let owner = self.calls.reader().owner(v1::OwnedKind::Transaction, txid.to_byte_array()).await?;
+    ) -> Result<Txid, Error> {
+        let turn = self.turn().await;
+        self.calls.show_optional_order(&request.order).await?;
         if !self.wallet.knows(txid) {
             return Err(Error::NotFound(format!(
                 "the wallet has no transaction {txid}, or another one has replaced it. A force-close is none of the \
                  wallet's: the node chooses its fee"
             )));
         }
-        let is_ours = |txid: &Txid| self.kv.get(SENDS, &txid.to_string()).is_some();
-        // A second bump of a transaction that must keep its id replaces the child of the first.
-        let child = self.wallet.fee_child(txid).filter(|child| is_ours(child) && !is_ours(&txid));
-        let (stuck, txid) = (txid, child.unwrap_or(txid));
-        let sent = self.kv.get(SENDS, &txid.to_string());
-        let drains = sent.clone().filter(|script| !script.is_empty()).map(ScriptBuf::from_bytes);
-        let reserve = self.channels.exposure().reserve();
-        let bump = self.wallet.build_bump(txid, feerate, reserve, sent.is_some(), drains.as_ref());
-        let bump = bump.map_err(wallet_error)?;
-        let coins = ReservedCoins::new(&self.wallet, bump.psbt().clone());
-        let fee = coins.psbt.fee().map_err(internal)?;
-        let (parent, replaces, drains) = match &bump {
-            Bump::Replacement(_) => (child.and_then(|_| self.wallet.transaction(stuck)), Some(txid), drains),
-            // A child has a single output, and a later bump takes its fee from it.
-            Bump::Child(psbt) => {
-                let own = psbt.unsigned_tx.output.first().map(|output| output.script_pubkey.clone());
-                (self.wallet.transaction(txid), None, own)
-            }
+        let (coins, details) = match request.chain && self.is_send(txid) {
+            true => self.build_merge(txid, feerate).await?,
+            false => self.build_bump(txid, feerate)?,
         };
-        let tx = self.sign(&coins, parent.as_ref()).await?;
-        let new = tx.compute_txid();
-        if let Some(label) = labels::get(&*self.kv, Kind::Transaction, &txid.to_string()) {
-            labels::set(&*self.kv, Kind::Transaction, &new.to_string(), &label)?;
+        if details.replaces.len() > 1 || self.is_merge(txid) {
+            self.signers_must_know_merges()?;
         }
-        if let Some(scope) = owner {
-            // Random, because a key that a client has taken would fail the commit.
-            let request = self.channels.keys.get_secure_random_bytes();
-            let key = format!("{}bumped:{}", scope.prefix(v1::OwnedKind::Transaction), hex::encode(request));
-            self.calls.queue().effect(Effect::PaymentKey { key, request, payment_id: new.to_byte_array() });
+        // The newest transactions may still wait for the commit that has their owners, and allows their broadcast.
+        self.calls.committed().await?;
+        let is_package = match details.parent.and_then(|parent| self.wallet.transaction(parent)) {
+            Some(parent) => self.mempool().needs_child(&parent).await?,
+            None => false,
+        };
+        if !is_package {
+            self.mempool().must_accept(&coins.psbt).await.map_err(|error| match error {
+                Error::Misuse { field, why } if !request.chain && self.is_send(txid) => {
+                    Error::misuse(field, format!("{why}: to replace all connected withdrawals at once, add --chain"))
+                }
+                other => other,
+            })?;
         }
-        let publishing = Publishing { parent: parent.as_ref(), replaces, drains: drains.as_ref(), withdrawal: None };
-        self.publish(coins, &tx, publishing, key).await?;
-        tracing::info!(%txid, by = %new, fee_sat = fee.to_sat(), "raised the fee of a transaction");
-        let replacement = replaces == Some(stuck);
-        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement, replaced_txids: vec![] })
+        let bumped = if details.replaces.is_empty() { vec![txid] } else { details.replaces.clone() };
+        let owners = self.owners(&coins.psbt.unsigned_tx, &bumped).await?;
+        let details = SendDetails { key, owners, label: self.shared_label(&bumped), ..details };
+        let new = self.publish(turn, coins, details).await?.compute_txid();
+        tracing::info!(?bumped, by = %new, "raised the fee of a transaction");
+        Ok(new)
     }
 
-    /// Answers a repeated request.
-    fn bumped_before(&self, old: Txid, new: Txid) -> Result<v1::BumpTransactionResponse, Error> {
-        let (_, fee) = self.wallet.sent(new).ok_or_else(|| {
+    fn build_bump(&self, stuck: Txid, feerate: FeeRate) -> Result<(ReservedCoins<'_>, SendDetails), Error> {
+        // A second bump of a transaction that must keep its id replaces the child of the first.
+        let child = self.wallet.fee_child(stuck).filter(|child| self.is_send(*child) && !self.is_send(stuck));
+        let txid = child.unwrap_or(stuck);
+        let drains = self.drains(txid);
+        let reserve = self.channels.exposure().reserve();
+        let bump = self.wallet.build_bump(txid, feerate, reserve, self.is_send(txid), drains.as_ref());
+        let (psbt, details) = match bump.map_err(wallet_error)? {
+            Bump::Replacement(psbt) => {
+                (psbt, SendDetails { parent: child.map(|_| stuck), replaces: vec![txid], drains, ..Default::default() })
+            }
+            // A child has a single output, and a later bump takes its fee from it.
+            Bump::Child(psbt) => {
+                let drains = psbt.unsigned_tx.output.first().map(|output| output.script_pubkey.clone());
+                (psbt, SendDetails { parent: Some(txid), drains, ..Default::default() })
+            }
+        };
+        Ok((ReservedCoins::new(&self.wallet, psbt), details))
+    }
+
+    async fn build_merge(&self, txid: Txid, feerate: FeeRate) -> Result<(ReservedCoins<'_>, SendDetails), Error> {
+        let replaces = block_in_place(|| self.wallet.chain(txid, |txid| self.is_send(txid))).map_err(wallet_error)?;
+        let evicted = self.bitcoind.evicted_with(&replaces).await.map_err(unavailable)?;
+        let outbid = Outbid { fees: evicted.descendant_fees, feerate: evicted.chunk_rate };
+        // A payee who got everything pays for their own transaction, but not for those of others.
+        let drains = if replaces.len() == 1 { self.drains(txid) } else { None };
+        let reserve = self.channels.exposure().reserve();
+        let built = block_in_place(|| self.wallet.build_merge(&replaces, feerate, outbid, reserve, drains.as_ref()));
+        let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
+        let parent = match &self.wallet.unconfirmed_parents(&coins.psbt.unsigned_tx)[..] {
+            [only] => Some(only.compute_txid()),
+            _ => None,
+        };
+        Ok((coins, SendDetails { parent, replaces, drains, ..Default::default() }))
+    }
+
+    /// An older signer would take the merged payments for new ones, and charge the allowance.
+    fn signers_must_know_merges(&self) -> Result<(), Error> {
+        match block_in_place(|| self.channels.keys.reads_creators())? {
+            true => Ok(()),
+            false => Err(Error::misuse("chain", "a signer is of an earlier release: upgrade all signers first")),
+        }
+    }
+
+    /// Returns the key prefixes of the scopes that own the `bumped` transactions, or any that those have merged.
+    async fn owners(&self, new: &Transaction, bumped: &[Txid]) -> Result<Vec<String>, Error> {
+        let mut txids = self.wallet.conflicts(new);
+        txids.retain(|old| versions(&self.kv, *old).any(|version| bumped.contains(&version)));
+        txids.extend(bumped);
+        let mut prefixes = BTreeSet::new();
+        for txid in txids {
+            let owner = self.calls.reader().owner(v1::OwnedKind::Transaction, txid.to_byte_array()).await?;
+            prefixes.extend(owner.map(|scope| scope.prefix(v1::OwnedKind::Transaction)));
+        }
+        Ok(prefixes.into_iter().collect())
+    }
+
+    /// Returns the label that all these transactions have. Any other would show one client's text to another.
+    fn shared_label(&self, txids: &[Txid]) -> String {
+        let label = |txid: &Txid| labels::get(&*self.kv, Kind::Transaction, &txid.to_string()).unwrap_or_default();
+        txids.iter().map(label).reduce(|one, other| if one == other { one } else { String::new() }).unwrap_or_default()
+    }
+
+    fn bumped(&self, old: Txid, new: Txid) -> Result<v1::BumpTransactionResponse, Error> {
+        let (tx, fee) = self.wallet.sent(new).ok_or_else(|| {
             Error::NotFound(format!(
                 "transaction {new}, created under this key, has since been replaced or double-spent"
             ))
         })?;
-        let replacement = self.kv.get(REPLACED, &old.to_string()).is_some();
-        Ok(v1::BumpTransactionResponse { txid: new.to_string(), fee_sat: signed(fee.to_sat()), replacement, replaced_txids: vec![] })
+        let conflicts = self.wallet.conflicts(&tx);
+        let replaced = conflicts.iter().filter(|txid| versions(&self.kv, **txid).nth(1) == Some(new));
+        Ok(v1::BumpTransactionResponse {
+            txid: new.to_string(),
+            fee_sat: signed(fee.to_sat()),
+            replacement: conflicts.contains(&old),
+            replaced_txids: replaced.map(ToString::to_string).collect(),
+        })
     }
 }

@@ -2,18 +2,16 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
-use bitcoin::{Amount, FeeRate};
+use bitcoin::{Amount, FeeRate, OutPoint};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{Pays, Spend, WalletError};
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{
-    Onchain,
-    errors::wallet_error,
-    labels::{self, Kind},
-    publish::{Publishing, ReservedCoins},
+use super::{Onchain, errors::wallet_error, publish::ReservedCoins};
+use crate::{
+    calls::{pending::SendDetails, waiting::Withdrawal},
+    gateways::is_denial,
 };
-use crate::calls::waiting::Withdrawal;
 
 /// How often to look for a new block.
 const LOOK: Duration = Duration::from_secs(1);
@@ -53,7 +51,7 @@ impl Onchain {
         let feerate = FeeRate::from_sat_per_kwu(self.fees.usual().into());
         let spend = loop {
             let pays = Pays::Amount(address.script_pubkey(), Amount::from_sat(amount_sat));
-            let spend = Spend { pays, coins: vec![], feerate, reserve, height };
+            let spend = Spend { pays, coins: vec![], without: vec![], feerate, reserve, height };
             match block_in_place(|| self.wallet.quote(&spend)) {
                 Ok(fee) if fee.to_sat() <= amount_sat / 100 * MOST_FEE_PERCENT => break spend,
                 Err(refusal @ WalletError::ReserveUnconfirmed { .. }) => {
@@ -69,15 +67,18 @@ impl Onchain {
                 Err(refusal) => return Err(wallet_error(refusal)),
             }
         };
-        let psbt = block_in_place(|| self.wallet.build_spend(&spend)).map_err(wallet_error)?;
-        let coins = ReservedCoins::new(&self.wallet, psbt);
-        let tx = self.sign(&coins, None).await?;
-        self.calls.must_run()?;
-        let txid = tx.compute_txid();
-        labels::set(&*self.kv, Kind::Transaction, &txid.to_string(), labels::check("cold storage")?)?;
-        index.used();
-        drop(index);
-        self.publish(coins, &tx, Publishing::default(), None).await?;
+        let turn = self.turn().await;
+        let build = |without: &[OutPoint]| {
+            let built =
+                block_in_place(|| self.wallet.build_spend(&Spend { without: without.to_vec(), ..spend.clone() }));
+            Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
+        };
+        let (coins, _) = self.mempool().select(build).await?;
+        let sent = self.publish(turn, coins, SendDetails { label: "cold storage".into(), ..Default::default() }).await;
+        if !sent.as_ref().is_err_and(is_denial) {
+            index.used();
+        }
+        let txid = sent?.compute_txid();
         tracing::info!(%txid, amount_sat, %address, "sent coins to the cold wallet");
         Ok(())
     }

@@ -13,11 +13,13 @@ use tokio::{task::block_in_place, time::sleep};
 use super::{
     Onchain,
     errors::{internal, wallet_error},
-    publish::{Publishing, ReservedCoins},
+    fate::Versions,
+    publish::ReservedCoins,
 };
 use crate::calls::{
     idempotency::{Asked, Key},
     limits, parse,
+    pending::SendDetails,
 };
 
 const USUAL_COINS: u32 = 500;
@@ -42,13 +44,13 @@ impl Onchain {
             request.max_coins.map_or(Ok(USUAL_COINS), |most| limits::within("max_coins", most, 2..=MOST_COINS))?;
         let feerate = parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?;
         let key = Key::parse(&request.idempotency_key, &[b"consolidate", &most.to_be_bytes()])?;
+        self.catch_up(&request.idempotency_key).await?;
         let (this, wanted) = (self.clone(), Consolidation { least: 2, most: most as usize, spared: 0, feerate });
         let merged = self.calls.once(key, move |asked| async move {
             match asked {
                 Asked::Before(first) => {
-                    let txid = this.paying(Txid::from_byte_array(first))?;
-                    let sent = this.wallet.sent(txid).ok_or_else(|| internal(format!("the wallet lacks {txid}")))?;
-                    Ok(answer(&sent.0, sent.1))
+                    let Versions { paying, own, fee } = this.versions_of(Txid::from_byte_array(first))?;
+                    Ok(v1::ConsolidateCoinsResponse { txid: paying.compute_txid().to_string(), ..answer(&own, fee) })
                 }
                 Asked::Now(key) => {
                     this.calls.show_optional_order(&request.order).await?;
@@ -93,6 +95,7 @@ impl Onchain {
         max_fee_sat: Option<i64>,
         key: Option<Key>,
     ) -> Result<Option<v1::ConsolidateCoinsResponse>, Error> {
+        let turn = self.turn().await;
         let built = block_in_place(|| self.wallet.build_consolidation(wanted, self.channels.exposure().reserve()));
         let Some(psbt) = built.map_err(wallet_error)? else { return Ok(None) };
         let coins = ReservedCoins::new(&self.wallet, psbt);
@@ -101,11 +104,10 @@ impl Onchain {
         if let Some(most_sat) = max_fee_sat.filter(|most_sat| fee_sat > most_sat) {
             return Err(Error::misuse("max_fee_sat", format!("is {most_sat}, and the fee would be {fee_sat}sat")));
         }
-        let tx = self.sign(&coins, None).await?;
-        self.calls.must_run()?;
+        self.mempool().must_accept(&coins.psbt).await?;
         // A later bump takes its fee from the only output.
-        let drains = tx.output.first().map(|output| &output.script_pubkey);
-        self.publish(coins, &tx, Publishing { drains, ..Publishing::default() }, key).await?;
+        let drains = coins.psbt.unsigned_tx.output.first().map(|output| output.script_pubkey.clone());
+        self.publish(turn, coins, SendDetails { key, drains, ..SendDetails::default() }).await?;
         tracing::info!(%txid, fee_sat, coin_count, "merged small coins");
         Ok(Some(merged))
     }

@@ -5,11 +5,8 @@ use std::sync::Arc;
 use bitcoin::FeeRate;
 use holdfast_proto::error::Error;
 
-use super::{
-    Onchain,
-    errors::wallet_error,
-    publish::{Publishing, ReservedCoins},
-};
+use super::{Onchain, errors::wallet_error, publish::ReservedCoins};
+use crate::calls::pending::SendDetails;
 
 impl Onchain {
     /// Runs until dropped.
@@ -27,15 +24,15 @@ impl Onchain {
         if self.channels.claims.are_urgent() {
             return Ok(());
         }
+        let turn = self.turn().await;
         // The reserve is unconfirmed meanwhile, so this is in a hurry.
         let feerate = FeeRate::from_sat_per_kwu(self.fees.hurried().into());
         let height = self.channels.manager.current_best_block().height;
         let built = self.wallet.build_division(self.channels.exposure().reserve(), feerate, height);
         let Some(psbt) = built.map_err(wallet_error)? else { return Ok(()) };
         let coins = ReservedCoins::new(&self.wallet, psbt);
-        let tx = self.sign(&coins, None).await?;
-        self.calls.must_run()?;
-        self.publish(coins, &tx, Publishing::default(), None).await?;
+        self.mempool().must_accept(&coins.psbt).await?;
+        let tx = self.publish(turn, coins, SendDetails::default()).await?;
         tracing::info!(txid = %tx.compute_txid(), "put the reserve into a coin of its own");
         Ok(())
     }

@@ -4,9 +4,7 @@ use bdk_wallet::error::CreateTxError;
 use holdfast_proto::error::Error;
 use holdfast_wallet::WalletError;
 
-use crate::channels::reserve::RESERVE_UNCONFIRMED;
-
-pub(super) const CHANGE_UNCONFIRMED: &str = "change-unconfirmed";
+use crate::{calls::mempool::CHANGE_UNCONFIRMED, channels::reserve::RESERVE_UNCONFIRMED};
 
 pub fn wallet_error(error: WalletError) -> Error {
     let field = match &error {

@@ -2,54 +2,127 @@
 
 use std::{collections::HashMap, iter};
 
-use bitcoin::Txid;
+use bitcoin::{Amount, Script, ScriptBuf, Transaction, Txid};
 use holdfast_proto::error::Error;
-use holdfast_wallet::DoubleSpent;
+use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
-use super::{
-    Onchain,
-    publish::{REPLACED, SENDS},
-};
+use super::{Onchain, errors::internal};
+use crate::commit::kv::BufferedKv;
+
+/// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
+/// is the script that receives the surplus if the payment has no change, and empty otherwise.
+const SENDS: &str = "sends";
+/// The namespace of replacements, by the txid that was replaced.
+const REPLACED: &str = "replaced";
+/// The namespace of the replacements that pay for several requests, by txid.
+const MERGES: &str = "merges";
 
 /// For how many blocks the balance lists a failed withdrawal: a week.
 const LISTED_BLOCKS: u32 = 1008;
 
+/// The transactions from which a repeated request gets its answer.
+pub(super) struct Versions {
+    pub paying: Transaction,
+    /// The whole fee of `paying`.
+    pub fee: Amount,
+    /// The same transaction or, if that is a merge, the last one that served only this request.
+    pub own: Transaction,
+}
+
 impl Onchain {
+    pub(super) fn record_send(&self, txid: Txid, drains: Option<&Script>, replaces: &[Txid]) {
+        self.kv.put(SENDS, &txid.to_string(), drains.map(Script::to_bytes).unwrap_or_default());
+        for old in replaces {
+            self.kv.put(REPLACED, &old.to_string(), txid.to_string().into_bytes());
+        }
+        if replaces.len() > 1 || replaces.iter().any(|old| self.is_merge(*old)) {
+            self.kv.put(MERGES, &txid.to_string(), Vec::new());
+        }
+    }
+
+    pub(super) fn is_send(&self, txid: Txid) -> bool {
+        self.kv.get(SENDS, &txid.to_string()).is_some()
+    }
+
+    pub(super) fn is_merge(&self, txid: Txid) -> bool {
+        self.kv.get(MERGES, &txid.to_string()).is_some()
+    }
+
+    /// The script that receives a transaction's surplus instead of the wallet's change.
+    pub(super) fn drains(&self, txid: Txid) -> Option<ScriptBuf> {
+        self.kv.get(SENDS, &txid.to_string()).filter(|script| !script.is_empty()).map(ScriptBuf::from_bytes)
+    }
+
+    pub(super) fn versions_of(&self, first: Txid) -> Result<Versions, Error> {
+        let sent = |txid| {
+            let lacks = || internal(format!("{txid} was sent under this key, but the wallet does not have it"));
+            self.wallet.sent(txid).ok_or_else(lacks)
+        };
+        let txid = self.paying(first)?;
+        let own = if self.is_merge(txid) { self.last_unmerged(first).unwrap_or(first) } else { txid };
+        let (paying, fee) = sent(txid)?;
+        Ok(Versions { paying, fee, own: sent(own)?.0 })
+    }
+
     /// The transaction that pays the withdrawal that began as `first`.
     pub(super) fn paying(&self, first: Txid) -> Result<Txid, Error> {
-        let versions: Vec<Txid> = iter::successors(Some(first), |txid| self.replacement(*txid)).collect();
-        match versions.iter().rev().find(|txid| self.wallet.knows(**txid)) {
-            Some(known) => Ok(*known),
+        let versions: Vec<Txid> = versions(&self.kv, first).collect();
+        let known = versions.iter().rev().find(|txid| self.wallet.knows(**txid)).copied();
+        // A restored database may lack a replacement.
+        let substitute = |txid: &Txid| self.wallet.substitute(*txid, self.drains(*txid).as_deref());
+        match known.or_else(|| versions.iter().find_map(substitute)) {
+            Some(txid) => Ok(txid),
             None => survivor(&versions, &self.wallet.double_spent()),
         }
     }
 
-    /// The recent withdrawals whose payee will not be paid, each by its newest txid. `lost` comes from the wallet.
+    /// The recent withdrawals whose payee will not be paid, each by its newest txid before any merge. `lost` comes from
+    /// the wallet.
     pub(crate) fn failed_sends(&self, lost: &HashMap<Txid, DoubleSpent>) -> Vec<Txid> {
         let has_failed = |(txid, lost): &(&Txid, &DoubleSpent)| {
             (ANTI_REORG_DELAY..=LISTED_BLOCKS).contains(&lost.confirmations)
                 && lost.has_payees
-                && lost.replacement.is_none()
-                && self.kv.get(SENDS, &txid.to_string()).is_some()
-                && self.replacement(**txid).is_none()
+                && self.is_send(**txid)
+                && self.last_unmerged(**txid) == Some(**txid)
+                && matches!(self.paying(self.first_version(**txid)), Err(Error::Refused { .. }))
         };
         let mut failed: Vec<Txid> = lost.iter().filter(has_failed).map(|(txid, _)| *txid).collect();
         failed.sort();
         failed
     }
 
-    fn replacement(&self, txid: Txid) -> Option<Txid> {
-        String::from_utf8(self.kv.get(REPLACED, &txid.to_string())?).ok()?.parse().ok()
+    /// The unconfirmed withdrawals that the mempool lacks, parents first.
+    pub(crate) fn dropped_sends(&self) -> Vec<Txid> {
+        self.wallet.dropped().into_iter().filter(|txid| self.is_send(*txid)).collect()
     }
+
+    /// The transaction from which plain bumps have led to this one.
+    fn first_version(&self, txid: Txid) -> Txid {
+        let rivals = self.wallet.sent(txid).map(|(tx, _)| self.wallet.conflicts(&tx)).unwrap_or_default();
+        let with_distance = |old| Some((versions(&self.kv, old).position(|later| later == txid)?, old));
+        rivals.into_iter().filter_map(with_distance).max().map_or(txid, |(_, first)| first)
+    }
+
+    fn last_unmerged(&self, first: Txid) -> Option<Txid> {
+        versions(&self.kv, first).take_while(|txid| !self.is_merge(*txid)).last()
+    }
+}
+
+/// Whether the wallet counts a later version of this transaction.
+pub(crate) fn is_replaced(kv: &BufferedKv, wallet: &Wallet, txid: Txid) -> bool {
+    versions(kv, txid).skip(1).any(|later| wallet.knows(later))
+}
+
+/// A transaction, its newest replacement, the replacement of that, and so on.
+pub(super) fn versions(kv: &BufferedKv, first: Txid) -> impl Iterator<Item = Txid> {
+    iter::successors(Some(first), |txid| String::from_utf8(kv.get(REPLACED, &txid.to_string())?).ok()?.parse().ok())
 }
 
 /// Decides about a withdrawal if the wallet counts none of its `versions`, which are in the order of their creation.
 fn survivor(versions: &[Txid], lost: &HashMap<Txid, DoubleSpent>) -> Result<Txid, Error> {
-    // A restored database may lack the last replacement.
-    let replacement = versions.iter().find_map(|txid| lost.get(txid)?.replacement);
-    if let Some(txid) = replacement.or(versions.iter().rev().find(|txid| !lost.contains_key(*txid)).copied()) {
-        return Ok(txid);
+    if let Some(txid) = versions.iter().rev().find(|txid| !lost.contains_key(*txid)) {
+        return Ok(*txid);
     }
     let confirmations = versions.iter().filter_map(|txid| lost.get(txid)).map(|lost| lost.confirmations).min();
     let why = "another transaction has spent a coin of this withdrawal";
@@ -68,13 +141,11 @@ mod tests {
     #[test]
     fn a_withdrawal_has_failed_only_when_all_its_versions_have_lost_for_good() {
         let txid = |n: u8| Txid::from_byte_array([n; 32]);
-        let lost = |confirmations| DoubleSpent { confirmations, replacement: None, has_payees: true };
+        let lost = |confirmations| DoubleSpent { confirmations, has_payees: true };
         let fate = |lost: &[(Txid, DoubleSpent)]| survivor(&[txid(1), txid(2)], &lost.iter().copied().collect());
         assert_eq!(fate(&[]), Ok(txid(2)));
         assert_eq!(fate(&[(txid(2), lost(9))]), Ok(txid(1)), "only the bump needed that coin");
         assert!(matches!(fate(&[(txid(1), lost(5)), (txid(2), lost(9))]), Err(Error::Unavailable { .. })));
         assert!(matches!(fate(&[(txid(1), lost(6)), (txid(2), lost(9))]), Err(Error::Refused { .. })));
-        let replaced = DoubleSpent { replacement: Some(txid(3)), ..lost(9) };
-        assert_eq!(fate(&[(txid(1), replaced), (txid(2), replaced)]), Ok(txid(3)));
     }
 }

@@ -11,14 +11,14 @@ mod consolidate;
 pub mod deposits;
 mod divide;
 mod errors;
-mod fate;
+pub(crate) mod fate;
 pub mod labels;
+mod lost;
 mod publish;
 mod quote;
 mod rescan;
 mod send;
 mod transactions;
-pub(crate) mod unsent;
 mod withdrawals;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};
@@ -33,7 +33,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
-use self::{errors::wallet_error, labels::Kind, unsent::UnsentWithdrawals};
+use self::{errors::wallet_error, labels::Kind};
 use super::{
     calls::{
         Calls,
@@ -57,7 +57,6 @@ pub struct Onchain {
     pub(crate) broadcaster: Arc<BufferedBroadcaster>,
     pub(crate) kv: Arc<BufferedKv>,
     pub(crate) gateways: Arc<Gateways>,
-    pub(crate) unsent: UnsentWithdrawals,
     /// Says how much to reserve for the fees of closes.
     pub(crate) channels: Arc<Channels>,
 }

@@ -1,178 +1,266 @@
-//! Turns a PSBT into a broadcast transaction: reserve the coins, sign, check, commit, broadcast.
+//! Has a transaction signed, and sends it. The signers count every signature for good, so the signature decides:
+//!
+//! 1. The caller takes the turn, builds the transaction, and [asks bitcoind](crate::calls::mempool).
+//! 2. The unsigned transaction is committed. After that, no cancellation or revocation stops it.
+//! 3. The signers sign it. After an error or a takeover, the leader asks for the same signature again.
+//! 4. The signed transaction is committed, and then broadcast at each block, whatever bitcoind says.
+//!
+//! The node gives up after step 2 only if the signers refuse and have never signed it, or if it has lost a coin.
 
-use bitcoin::{FeeRate, Psbt, ScriptBuf, Transaction, Txid, hashes::Hash};
-use holdfast_chain::Sent;
-use holdfast_proto::{error::Error, node::v1};
+use std::{borrow::Borrow, sync::Arc, time::Duration};
+
+use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
+use holdfast_model::Effect;
+use holdfast_proto::error::Error;
 use holdfast_wallet::Wallet;
-use lightning::chain::chaininterface::{BroadcasterInterface, FEERATE_FLOOR_SATS_PER_KW};
-use tokio::task::block_in_place;
+use lightning::{chain::chaininterface::BroadcasterInterface, sign::EntropySource};
+use tokio::{sync::MutexGuard, task::block_in_place, time::sleep};
 
-use super::Onchain;
-use crate::calls::idempotency::Key;
+use super::{
+    Onchain,
+    labels::{self, Kind},
+};
+use crate::{
+    calls::{
+        mempool::Mempool,
+        pending::{PendingSend, SendDetails},
+        waiting::Withdrawal,
+    },
+    commit::queue::CommitLock,
+};
 
-/// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
-/// is the script that receives the surplus if the payment has no change, and empty otherwise.
-pub const SENDS: &str = "sends";
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The namespace in which version 0.6 kept the coins of its attempts. The signers know them too.
+const FORMER_ATTEMPTS: &str = "unsent-withdrawals";
+/// The signers refuse under this rule while their guard can neither tell nor record anything.
+const GUARD_BEHIND: &str = "guard-behind";
 
-/// The namespace of replacements, by the txid that was replaced.
-pub const REPLACED: &str = "replaced";
-
-/// The details to record about a new transaction.
-#[derive(Default)]
-pub struct Publishing<'a> {
-    /// A parent whose fee this transaction also pays.
-    pub parent: Option<&'a Transaction>,
-    pub replaces: Option<Txid>,
-    /// The script that receives the surplus if there is no change.
-    pub drains: Option<&'a ScriptBuf>,
-    /// The token and the answer of a withdrawal. A revocation or a cancellation can still stop it.
-    pub withdrawal: Option<(Option<&'a str>, &'a v1::SendCoinsResponse)>,
-}
+/// The right to build and sign the wallet's next transaction.
+pub(super) type Turn<'a> = MutexGuard<'a, ()>;
 
 impl Onchain {
-    /// Asks the signer to sign the transaction, and checks that bitcoind would accept it.
-    pub async fn sign(&self, coins: &ReservedCoins<'_>, parent: Option<&Transaction>) -> Result<Transaction, Error> {
-        let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
-        if let Some(parent) = parent
-            && !self.bitcoind.in_mempool(parent.compute_txid()).await.map_err(unavailable)?
-        {
-            // The parent's own fee is too low for the mempool, and bitcoind checks a package only when it is submitted.
-            return Ok(tx);
-        }
-        match self.verdict(&tx).await? {
-            Sent::Accepted => Ok(tx),
-            Sent::Rejected(why) => Err(rejected(&why)),
+    /// Runs until dropped.
+    pub async fn finish_pending(self: Arc<Self>) {
+        self.kv.names(FORMER_ATTEMPTS).iter().for_each(|name| self.kv.delete(FORMER_ATTEMPTS, name));
+        loop {
+            if !block_in_place(|| PendingSend::all(&self.kv)).is_empty() {
+                drop(self.turn().await);
+                for signed in PendingSend::all(&self.kv).into_iter().filter(|it| it.is_signed) {
+                    // This fails only if the replica no longer leads.
+                    let _ = self.commit_sent(&signed).await;
+                }
+            }
+            sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Like [`Self::sign`], but also returns a transaction that bitcoind will take only after a block.
-    ///
-    /// Mempools limit how many transactions may be connected. An earlier payee can use up that limit by spending their
-    /// output, and so keep our change from being spent. The leader broadcasts the withdrawal again at each block.
-    pub(super) async fn sign_withdrawal(&self, coins: &ReservedCoins<'_>) -> Result<Transaction, Error> {
-        let tx = block_in_place(|| self.signing_wallet.sign(coins.psbt.clone()))?;
-        if let Sent::Rejected(why) = self.verdict(&tx).await? {
-            if !self.waits_for_room(&tx).await? {
-                return Err(rejected(&why));
+    pub(super) fn mempool(&self) -> Mempool<'_> {
+        Mempool { calls: &self.calls, wallet: &self.wallet, bitcoind: &self.bitcoind }
+    }
+
+    /// Step 1. Pending transactions go first, because the next one may need their change.
+    pub(super) async fn turn(&self) -> Turn<'_> {
+        let turn = self.calls.turn_to_pay_out().await;
+        for mut pending in PendingSend::all(&self.kv).into_iter().filter(|it| !it.is_signed) {
+            if let Err(error) = self.resume_pending(&mut pending).await {
+                tracing::debug!(%error, txid = %pending.tx.compute_txid(), "cannot send a pending transaction");
             }
-            tracing::info!(txid = %tx.compute_txid(), why, "a withdrawal enters the mempool once its ancestors confirm");
+            if !pending.is_signed && pending.is_stored(&self.kv) {
+                self.wallet.offer_to_claims(&pending.coins);
+            }
         }
+        turn
+    }
+
+    /// Tries to send the transaction that is pending under this key, so that a repeated request gets its outcome.
+    pub(super) async fn catch_up(&self, key: &str) -> Result<(), Error> {
+        if PendingSend::exists(&self.kv, key) {
+            drop(self.turn().await);
+            self.calls.committed().await?;
+            self.channels.restore.witnessed().await;
+        }
+        Ok(())
+    }
+
+    /// Steps 2 to 4. Returns once the signed transaction is durable.
+    pub(super) async fn publish(
+        &self,
+        turn: Turn<'_>,
+        coins: ReservedCoins<'_>,
+        details: SendDetails,
+    ) -> Result<Transaction, Error> {
+        let mut pending =
+            block_in_place(|| self.calls.queue().with_state(|locked| self.begin(locked, coins, details)))?;
+        self.calls.committed().await?;
+        let tx = self.sign(&mut pending, false).await?;
+        // Only now, or the next withdrawal would find neither these coins nor their change.
+        drop(turn);
+        self.commit_sent(&pending).await?;
         Ok(tx)
     }
 
-    /// Whether a full cluster keeps the transaction out of the mempool, and no fee in its chain is too low.
-    async fn waits_for_room(&self, tx: &Transaction) -> Result<bool, Error> {
-        let floor = match self.fees.floor() {
-            // LDK rounds 1 sat/vB up.
-            FEERATE_FLOOR_SATS_PER_KW => FeeRate::BROADCAST_MIN,
-            floor => FeeRate::from_sat_per_kwu(floor.into()),
+    /// Sends none of the pending transactions of a restored database, because lost commits may have ended them.
+    pub(crate) fn give_up_pending(&self, locked: &CommitLock<'_>) {
+        PendingSend::all(&self.kv).iter().filter(|it| !it.is_signed).for_each(|it| self.forget(locked, it));
+    }
+
+    /// Step 2.
+    fn begin(
+        &self,
+        locked: &CommitLock<'_>,
+        mut reserved: ReservedCoins<'_>,
+        details: SendDetails,
+    ) -> Result<PendingSend, Error> {
+        self.calls.must_run()?;
+        let tx = reserved.psbt.unsigned_tx.clone();
+        let pending = PendingSend { tx, coins: reserved.coins.clone(), details, is_signed: false };
+        if let Some(withdrawal) = &pending.details.withdrawal {
+            self.gateways.must_not_be_revoked(withdrawal.token.as_deref())?;
+            if let Some(ended) = Withdrawal::get(&self.kv, pending.key())?.filter(|it| !it.may_be_sent()) {
+                return Err(ended.error());
+            }
+        }
+        pending.put(locked, &self.kv);
+        reserved.kept = true;
+        Ok(pending)
+    }
+
+    async fn resume_pending(&self, pending: &mut PendingSend) -> Result<(), Error> {
+        self.calls.must_run()?;
+        self.channels.restore.admit()?;
+        // An operator may just have accepted a loss, which ends it.
+        if !block_in_place(|| self.calls.queue().with_state(|_| pending.is_stored(&self.kv))) {
+            return Ok(());
+        }
+        // Version 0.6 knows no such record, and may have led in between.
+        if self.calls.reader().payment_key(pending.key()).await?.is_some() {
+            return self.give_up(pending, "its idempotency key was used").await;
+        }
+        // Commits that the database has lost unnoticed may have broadcast it.
+        if let Some(tx) = self.wallet.transaction(pending.tx.compute_txid()) {
+            return self.enqueue(pending, &tx);
+        }
+        let can_replace = pending.details.replaces.iter().all(|txid| self.wallet.is_unconfirmed(*txid));
+        if !self.wallet.renew_promise(&pending.coins) || !can_replace {
+            return self.give_up(pending, "a claim or a block has taken one of its coins").await;
+        }
+        self.sign(pending, true).await.map(drop)
+    }
+
+    /// Step 3.
+    async fn sign(&self, pending: &mut PendingSend, is_repeated: bool) -> Result<Transaction, Error> {
+        let error = match block_in_place(|| self.signing_wallet.sign_send(&pending.tx)) {
+            Ok(tx) => return self.enqueue(pending, &tx).map(|()| tx),
+            Err(error) => error,
         };
-        let Some(ancestors) = block_in_place(|| self.wallet.ancestors_paying(tx, floor)) else { return Ok(false) };
-        self.bitcoind.waits_for_room(&ancestors, tx).await.map_err(unavailable)
-    }
-
-    /// Whether bitcoind would accept the transaction, once it has the parents.
-    async fn verdict(&self, tx: &Transaction) -> Result<Sent, Error> {
-        if self.bitcoind.would_accept(tx).await.map_err(unavailable)? == Sent::Accepted {
-            return Ok(Sent::Accepted);
+        let is_unsigned = match &error {
+            Error::Refused { rule, .. } if rule == GUARD_BEHIND && !is_repeated => true,
+            Error::Refused { .. } | Error::Misuse { .. } => !self.may_be_signed(pending).await,
+            _ => false,
+        };
+        if !is_unsigned {
+            tracing::warn!(%error, txid = %pending.tx.compute_txid(), "a transaction waits for its signature");
+            return Err(pending.error());
         }
-        // The wallet has a transaction's change before its commit, and so before bitcoind.
-        let mut parents = block_in_place(|| self.wallet.unconfirmed());
-        parents.retain(|parent| {
-            let txid = parent.compute_txid();
-            tx.input.iter().any(|input| input.previous_output.txid == txid)
-        });
-        self.calls.committed().await?;
-        for parent in parents {
-            self.bitcoind.send(&[parent]).await.map_err(unavailable)?;
+        self.give_up(pending, &error.to_string()).await?;
+        Err(error)
+    }
+
+    /// Whether an order may have paid for this transaction. A refusal, such as a pause, can follow a lost answer.
+    async fn may_be_signed(&self, pending: &PendingSend) -> bool {
+        let Some(withdrawal) = &pending.details.withdrawal else { return false };
+        match self.calls.outcome_of_order(&hex::decode(&withdrawal.order).unwrap_or_default()).await {
+            Ok(outcome) => outcome.txid == pending.tx.compute_txid().to_byte_array(),
+            Err(_) => true,
         }
-        self.bitcoind.would_accept(tx).await.map_err(unavailable)
     }
 
-    /// Commits a signed transaction, which broadcasts it. Returns once the transaction is durable.
-    pub async fn publish(
-        &self,
-        coins: ReservedCoins<'_>,
-        tx: &Transaction,
-        publishing: Publishing<'_>,
-        key: Option<Key>,
-    ) -> Result<(), Error> {
-        self.enqueue(coins, tx, publishing, key)?;
-        self.published().await
-    }
-
-    /// Puts the transaction into the wallet, and into the next commit.
-    pub(super) fn enqueue(
-        &self,
-        mut coins: ReservedCoins<'_>,
-        tx: &Transaction,
-        Publishing { parent, replaces, drains, withdrawal }: Publishing<'_>,
-        key: Option<Key>,
-    ) -> Result<(), Error> {
+    /// Step 4: puts the transaction into the wallet, and into the next commit.
+    fn enqueue(&self, pending: &mut PendingSend, tx: &Transaction) -> Result<(), Error> {
         let txid = tx.compute_txid();
-        block_in_place(|| {
-            self.calls.queue().with_state(|locked| -> Result<(), Error> {
-                if let Some((key, (token, sent))) = key.as_ref().zip(withdrawal) {
-                    // It is either sent now, or was cancelled or revoked.
-                    self.unsent.set(key, None);
-                    self.mark_sent(locked, &key.key, token, sent)?;
+        let store = |locked: &CommitLock<'_>| {
+            let SendDetails { key, label, parent, replaces, owners, drains, withdrawal } = &pending.details;
+            labels::set(&*self.kv, Kind::Transaction, &txid.to_string(), label)?;
+            if let Some(it) = withdrawal {
+                self.mark_sent(locked, pending.key(), txid.to_string(), it.amount_sat, it.fee_sat)?;
+                self.gateways.charge_withdrawal(it.token.as_deref(), pending.key(), it.amount_sat + it.fee_sat);
+                if it.has_rival {
+                    self.wallet.mark_contested(txid);
                 }
-                coins.keep();
-                if let Some(old) = replaces {
-                    self.wallet.replaced(old);
-                    self.kv.put(REPLACED, &old.to_string(), txid.to_string().into_bytes());
-                }
-                self.wallet.saw_unconfirmed(tx);
-                if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(txid.to_byte_array()));
-                }
-                self.kv.put(SENDS, &txid.to_string(), drains.map(|script| script.to_bytes()).unwrap_or_default());
-                match parent {
-                    Some(parent) => self.broadcaster.broadcast_transactions(&[parent, tx]),
-                    None => self.broadcaster.broadcast_transactions(&[tx]),
-                }
-                Ok(())
-            })
-        })
+            }
+            self.record_send(txid, drains.as_deref(), replaces);
+            self.wallet.saw_unconfirmed(tx);
+            self.wallet.release_coins(&pending.coins);
+            if let Some(key) = key.clone() {
+                self.calls.queue().effect(key.stands_for(txid.to_byte_array()));
+            }
+            for prefix in owners {
+                // Random, because a key that a client has taken would fail the commit.
+                let request = self.channels.keys.get_secure_random_bytes();
+                let key = format!("{prefix}bumped:{}", hex::encode(request));
+                self.calls.queue().effect(Effect::PaymentKey { key, request, payment_id: txid.to_byte_array() });
+            }
+            let parent = parent.and_then(|parent| self.wallet.transaction(parent));
+            self.broadcaster.broadcast_transactions(&Vec::from_iter(parent.iter().chain([tx])));
+            pending.is_signed = true;
+            pending.put(locked, &self.kv);
+            Ok(())
+        };
+        block_in_place(|| self.calls.queue().with_state(store))
     }
 
-    pub(super) async fn published(&self) -> Result<(), Error> {
+    async fn commit_sent(&self, signed: &PendingSend) -> Result<(), Error> {
         self.calls.committed().await?;
+        signed.delete(&self.kv);
         self.channels.restore.witnessed().await;
         Ok(())
     }
+
+    async fn give_up(&self, pending: &PendingSend, why: &str) -> Result<(), Error> {
+        tracing::info!(txid = %pending.tx.compute_txid(), why, "gave up a transaction that was never sent");
+        block_in_place(|| self.calls.queue().with_state(|locked| self.forget(locked, pending)));
+        if pending.details.withdrawal.is_some() {
+            // A client may refund it now, and an older copy of the database would still send it.
+            self.channels.restore.failed();
+            self.channels.restore.failures_witnessed().await?;
+        }
+        self.calls.committed().await
+    }
+
+    fn forget(&self, _: &CommitLock<'_>, pending: &PendingSend) {
+        // One that has waited for approval keeps its reservation until its own record ends.
+        if let (Some(it), Ok(None)) = (&pending.details.withdrawal, Withdrawal::get(&self.kv, pending.key())) {
+            self.gateways.charge_withdrawal(it.token.as_deref(), pending.key(), 0);
+        }
+        self.wallet.abandon(&pending.tx, &pending.coins);
+        pending.delete(&self.kv);
+    }
 }
 
-fn unavailable(error: std::io::Error) -> Error {
-    Error::unavailable(format!("bitcoind is unavailable: {error}"))
-}
-
-fn rejected(why: &str) -> Error {
-    Error::misuse("transaction", format!("bitcoind would reject it: {why}"))
-}
-
-/// A PSBT with reserved coins. Dropping this releases them, unless the transaction was published.
+/// A PSBT with reserved coins. Dropping this releases them, unless the transaction has become pending.
 pub struct ReservedCoins<'a> {
     wallet: &'a Wallet,
     pub psbt: Psbt,
+    coins: Vec<OutPoint>,
     kept: bool,
 }
 
 impl<'a> ReservedCoins<'a> {
     pub fn new(wallet: &'a Wallet, psbt: Psbt) -> Self {
-        Self { wallet, psbt, kept: false }
+        Self { wallet, coins: wallet.promised_to(&psbt.unsigned_tx), psbt, kept: false }
     }
+}
 
-    fn keep(&mut self) {
-        self.kept = true;
+impl Borrow<Psbt> for ReservedCoins<'_> {
+    fn borrow(&self) -> &Psbt {
+        &self.psbt
     }
 }
 
 impl Drop for ReservedCoins<'_> {
     fn drop(&mut self) {
-        // The transaction was rejected, or the caller went away.
         if !self.kept {
-            self.wallet.release(&self.psbt.unsigned_tx);
+            self.wallet.abandon(&self.psbt.unsigned_tx, &self.coins);
         }
     }
 }

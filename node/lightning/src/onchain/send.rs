@@ -14,20 +14,21 @@ use lightning::chain::chaininterface::BroadcasterInterface;
 
 use super::{
     Onchain,
-    approval::order,
+    approval::{order, orders},
     batch::show_all,
-    errors::{CHANGE_UNCONFIRMED, internal, wallet_error},
-    labels::{self, Kind},
-    publish::{Publishing, ReservedCoins},
-    unsent::Attempt,
+    errors::{internal, wallet_error},
+    fate::Versions,
+    labels,
+    lost::no_denial,
+    publish::ReservedCoins,
 };
-use crate::{
-    calls::{
-        idempotency::{Asked, Key},
-        limits, parse,
-        waiting::{WaitingWithdrawal, Withdrawal, failure_mark},
-    },
-    clock::unix_now,
+use crate::calls::{
+    idempotency::{Asked, Key},
+    limits,
+    mempool::CHANGE_UNCONFIRMED,
+    parse,
+    pending::{SendDetails, WithdrawalDetails},
+    waiting::{WaitingWithdrawal, Withdrawal, failure_mark},
 };
 
 impl Onchain {
@@ -43,6 +44,7 @@ impl Onchain {
     ) -> Result<v1::SendCoinsResponse, Error> {
         self.calls.must_run()?;
         let (payees, key) = self.parse_send(&request)?;
+        self.catch_up(&request.idempotency_key).await?;
         let failed = key.as_ref().map(|key| failure_mark(&hex::encode(key.request)));
         let (key, this) = (key.map(|key| Key { former: Vec::from_iter(failed), ..key }), self.clone());
         let sent = self.calls.withdraw_once(key, move |asked| async move {
@@ -90,117 +92,85 @@ impl Onchain {
         Ok((Payees { first: script, amount_sat, more }, key))
     }
 
-    /// Whether the node knows the coins of an earlier attempt of this request.
-    pub(crate) fn has_attempt(&self, request: &v1::SendCoinsRequest) -> Result<bool, Error> {
-        Ok(self.parse_send(request)?.1.is_some_and(|key| self.unsent.get(&key).is_some()))
-    }
-
-    /// Answers a request whose key is lost, if the wallet has this transaction and it pays all that the request asks for.
-    pub(crate) fn sent_as(
-        &self,
-        request: &v1::SendCoinsRequest,
-        txid: Txid,
-    ) -> Result<Option<v1::SendCoinsResponse>, Error> {
-        let (payees, _) = self.parse_send(request)?;
-        let Some((tx, fee)) = self.wallet.sent(txid) else { return Ok(None) };
-        let pays_all = match payees.pays() {
-            Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
-            _ => payees.paid_sat(&tx) > 0,
-        };
-        Ok((pays_all && self.wallet.knows(txid)).then(|| answer(&tx, fee, &payees)))
-    }
-
     /// Returns once the transaction is durable.
     pub(super) async fn send_now(
         &self,
         request: &v1::SendCoinsRequest,
-        mut payees: Payees,
+        payees: Payees,
         key: Option<Key>,
         token: Option<&str>,
         waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
-        self.unsent.wait_for_repeats(key.as_ref()).await;
-        let earlier = key.as_ref().and_then(|key| self.unsent.get(key));
-        let can_wait = waiting.is_some();
+        let scripts = payees.scripts().map(|script| script.to_hex_string()).collect();
+        // A batch takes long to get its turns, so it first asks whether it still waits.
+        if let (Some(waiting), [_, ..]) = (waiting, &request.more_payouts[..]) {
+            self.calls.show_order(order(request, waiting.awaited)).await?;
+        }
+        let _turns = self.calls.turns_to_pay(scripts).await;
+        if let Some(waiting) = waiting {
+            self.calls.show_order(order(request, waiting.awaited)).await?;
+        }
+        let tied = self.tied_coin(request).await?;
+        let mut attempt = Attempt { request, payees, token, waiting, tied, shown: 0 };
+        match self.attempt(&mut attempt, key).await {
+            Err(error) if tied.is_some() => Err(no_denial(error)),
+            // The orders of a withdrawal that has waited are dropped when its record fails.
+            Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if waiting.is_none() && !is_pending(&error) => {
+                self.return_orders(request, 0..attempt.shown).await;
+                Err(error)
+            }
+            sent => sent,
+        }
+    }
+
+    async fn attempt(&self, attempt: &mut Attempt<'_>, key: Option<Key>) -> Result<v1::SendCoinsResponse, Error> {
+        let Attempt { request, token, waiting, tied, .. } = *attempt;
         let last = request.more_payouts.len() as u32;
         // The signers have admitted the orders before the awaited one.
         let further = waiting.map_or(0, |waiting| waiting.awaited)..last;
-        if can_wait && !further.is_empty() {
-            self.calls.show_order(order(request, further.start)).await?;
-        }
-        let scripts = payees.scripts().map(|script| script.to_hex_string()).collect();
-        let turns = self.calls.turns_to_pay(scripts).await;
         if !further.is_empty() {
-            let _turn = self.calls.turn_to_pay_out().await;
-            self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
+            let _turn = self.turn().await;
+            self.choose_within_fee(attempt).await?;
         }
-        let mut turn = None;
-        let mut is_last_admitted = false;
-        let signing = async {
-            // This can take long, so it holds neither coins nor the turn.
-            let pending = show_all(further, |index| self.calls.show_order(order(request, index))).await?;
+        // This can take long, so it holds neither coins nor the turn.
+        attempt.shown = last;
+        let pending = show_all(further, |index| self.calls.show_order(order(request, index))).await?;
 
-            turn = Some(self.calls.turn_to_pay_out().await);
-            if let Some(waiting) = waiting {
-                self.calls.show_order(order(request, waiting.awaited)).await?;
-                // "Everything" does not include later deposits, which nobody has approved.
-                if payees.amount_sat.is_none() {
-                    let all = self.choose_coins(request, &payees, earlier.as_ref(), true)?;
-                    if payees.paid_sat(&all.coins.psbt.unsigned_tx) > waiting.amount_sat {
-                        payees.amount_sat = Some(waiting.amount_sat);
-                    }
-                }
+        let turn = self.turn().await;
+        // "Everything" does not include later deposits, which nobody has approved.
+        if let (Some(waiting), None) = (waiting, attempt.payees.amount_sat) {
+            let all = self.choose_coins(attempt, &[])?;
+            if attempt.payees.paid_sat(&all.psbt.unsigned_tx) > waiting.amount_sat {
+                attempt.payees.amount_sat = Some(waiting.amount_sat);
             }
-            let chosen = self.choose_within_fee(request, &payees, earlier.as_ref(), can_wait)?;
-            // The last transaction of our own chain must be in the mempool, or nobody could bump the chain.
-            let limit = self.bitcoind.cluster_limit().await;
-            if limit.is_ok_and(|limit| self.wallet.overfills_cluster(&chosen.coins.psbt.unsigned_tx, limit)) {
-                let why = "the wallet has too many unconfirmed transactions in a row: try again after the next block";
-                return Err(Error::refused(CHANGE_UNCONFIRMED, why));
-            }
-            // Only now, so that a withdrawal that the wallet refuses leaves no order at the signers.
-            self.show_last_order(request, pending, payees.paid_sat(&chosen.coins.psbt.unsigned_tx), token).await?;
-            is_last_admitted = true;
-            Ok::<_, Error>((self.store_and_sign(&chosen, key.as_ref(), earlier).await?, chosen))
-        };
-        let (tx, Chosen { coins, fee }) = match signing.await {
-            // The orders of a withdrawal that has waited are dropped when its record fails.
-            Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) if !can_wait && !is_pending(&error) => {
-                drop(turn);
-                self.return_orders(request, 0..last + u32::from(is_last_admitted)).await;
-                return Err(error);
-            }
-            signed => signed?,
-        };
-        // A handover may have begun meanwhile.
-        self.calls.must_run()?;
-        labels::set(&*self.kv, Kind::Transaction, &tx.compute_txid().to_string(), labels::check(&request.label)?)?;
-        let drains = payees.amount_sat.is_none().then_some(&payees.first);
-        let sent = answer(&tx, fee, &payees);
-        let withdrawal = Some((token, &sent));
-        self.enqueue(coins, &tx, Publishing { drains, withdrawal, ..Publishing::default() }, key)?;
-        // Only now, or the next withdrawal would find neither these coins nor their change, and fail for good.
-        drop((turn, turns));
-        self.published().await?;
-        Ok(sent)
-    }
-
-    /// Commits the choice of coins, and then has the transaction signed.
-    async fn store_and_sign(
-        &self,
-        chosen: &Chosen<'_>,
-        key: Option<&Key>,
-        earlier: Option<Attempt>,
-    ) -> Result<Transaction, Error> {
-        let Some(key) = key else { return self.sign_withdrawal(&chosen.coins).await };
-        let coins = chosen.coins.psbt.unsigned_tx.input.iter().map(|input| input.previous_output).collect();
-        self.unsent.set(key, Some(Attempt { coins, at_s: unix_now() }));
-        self.calls.committed().await?;
-        let signed = self.sign_withdrawal(&chosen.coins).await;
-        if matches!(signed, Err(Error::Refused { .. })) {
-            self.unsent.set(key, earlier);
         }
-        signed
+        let (coins, fee) = self.choose_within_fee(attempt).await?;
+        let amount_sat = attempt.payees.paid_sat(&coins.psbt.unsigned_tx);
+        // One that may be sent must not begin to wait, because a cancellation would report it as failed.
+        let may_wait = request.send_when_approved && tied.is_none();
+        // Only now, so that a withdrawal that the wallet or bitcoind refuses leaves no order at the signers.
+        self.show_last_order(request, pending, amount_sat, token, may_wait).await?;
+        attempt.shown = last + 1;
+
+        let withdrawal = Some(WithdrawalDetails {
+            token: token.map(str::to_owned),
+            order: hex::encode(&request.order),
+            amount_sat: signed(amount_sat),
+            fee_sat: signed(fee.to_sat()),
+            has_rival: tied.is_some(),
+        });
+        let drains = attempt.payees.drains();
+        let details = SendDetails { key, label: request.label.clone(), drains, withdrawal, ..SendDetails::default() };
+        let coin_count = coins.psbt.inputs.len() as u64;
+        match self.publish(turn, coins, details).await {
+            Ok(tx) => Ok(answer(&tx, fee, amount_sat)),
+            Err(Error::Refused { rule, why }) if rule == "onchain-fee" => {
+                let ordered_sat = orders(request).map(|order| order.onchain_fee_sat).fold(0, u64::saturating_add);
+                let remedy = smaller_parts(amount_sat, coin_count, fee.to_sat(), ordered_sat).unwrap_or_default();
+                Err(Error::refused(rule, why + &remedy))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Frees what the orders of a refused request hold of a tier. The signers keep those that they have signed for.
@@ -210,65 +180,59 @@ impl Onchain {
         }
     }
 
-    fn choose_within_fee(
-        &self,
-        request: &v1::SendCoinsRequest,
-        payees: &Payees,
-        earlier: Option<&Attempt>,
-        can_wait: bool,
-    ) -> Result<Chosen<'_>, Error> {
-        let chosen = self.choose_coins(request, payees, earlier, can_wait)?;
-        self.must_spare_other_orders(request, payees, &chosen.coins.psbt.unsigned_tx)?;
-        let fee = chosen.fee;
+    /// Returns a transaction that bitcoind would accept, and its fee.
+    async fn choose_within_fee(&self, attempt: &Attempt<'_>) -> Result<(ReservedCoins<'_>, Amount), Error> {
+        let Attempt { request, payees, .. } = attempt;
+        let (coins, _) = self.mempool().select(|without| self.choose_coins(attempt, without)).await?;
+        self.must_spare_other_orders(request, payees, &coins.psbt.unsigned_tx)?;
+        let fee = coins.psbt.fee().map_err(internal)?;
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
                 "max_fee_sat",
                 format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
             ));
         }
-        Ok(chosen)
+        Ok((coins, fee))
     }
 
-    fn choose_coins(
-        &self,
-        request: &v1::SendCoinsRequest,
-        payees: &Payees,
-        earlier: Option<&Attempt>,
-        can_wait: bool,
-    ) -> Result<Chosen<'_>, Error> {
+    fn choose_coins(&self, attempt: &Attempt<'_>, without: &[OutPoint]) -> Result<ReservedCoins<'_>, Error> {
+        let Attempt { request, payees, waiting, tied, .. } = attempt;
         let spend = Spend {
             pays: payees.pays(),
             coins: coins(&request.utxos)?,
+            without: without.to_vec(),
             feerate: parse::fee_rate_or("fee_rate_sat_per_vb", request.fee_rate_sat_per_vb, self.fees.usual())?,
             reserve: self.channels.exposure().reserve(),
             height: self.channels.manager.current_best_block().height,
         };
-        let build = || self.wallet.build_spend(&spend).inspect_err(|refusal| self.channels.divide_after(refusal));
-        let again = earlier.and_then(|earlier| self.wallet.build_spend_again(&spend, &earlier.coins));
-        let built = match again.map_or_else(build, Ok) {
+        let build = || {
+            let built = match tied {
+                Some(coin) => self.wallet.build_spend_with(&spend, *coin),
+                None => self.wallet.build_spend(&spend),
+            };
+            built.inspect_err(|refusal| self.channels.divide_after(refusal))
+        };
+        let built = match build() {
             Err(refusal) if self.wallet.awaits_enough(&refusal) => {
                 let why = "it needs a coin that a claim or another transaction holds: try again after the next block";
                 return Err(Error::refused(CHANGE_UNCONFIRMED, why));
             }
             // The awaited coins may have become free since the refusal.
-            Err(_) if can_wait => build(),
+            Err(_) if waiting.is_some() => build(),
             built => built,
         };
-        let coins = ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?);
-        Ok(Chosen { fee: coins.psbt.fee().map_err(internal)?, coins })
+        Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
     }
 
     /// Answers a repeated request. Broadcasts the transaction again, in case it never reached the network.
     pub(super) fn sent_before(&self, first: Txid, payees: &Payees) -> Result<v1::SendCoinsResponse, Error> {
-        let txid = self.paying(first)?;
-        let (tx, fee) = self.wallet.sent(txid).ok_or_else(|| {
-            Error::Internal(format!("{txid} was sent under this key, but the wallet does not have it"))
-        })?;
-        if !self.wallet.knows(txid) || self.wallet.unconfirmed().iter().any(|waiting| waiting.compute_txid() == txid) {
+        let Versions { paying: tx, fee, own } = self.versions_of(first)?;
+        let txid = tx.compute_txid();
+        if !self.wallet.knows(txid) || self.wallet.is_unconfirmed(txid) {
             self.broadcaster.broadcast_transactions(&[&tx]);
         }
         let first_txid = if txid == first { String::new() } else { first.to_string() };
-        Ok(v1::SendCoinsResponse { first_txid, ..answer(&tx, fee, payees) })
+        Ok(v1::SendCoinsResponse { first_txid, ..answer(&tx, fee, payees.paid_sat(&own)) })
     }
 
     pub(super) fn payouts(&self, field: &str, payouts: &[v1::Payout]) -> Result<Vec<TxOut>, Error> {
@@ -289,10 +253,16 @@ impl Onchain {
     }
 }
 
-/// A transaction that the wallet has built for a request.
-struct Chosen<'a> {
-    coins: ReservedCoins<'a>,
-    fee: Amount,
+/// One try to send a withdrawal.
+struct Attempt<'a> {
+    request: &'a v1::SendCoinsRequest,
+    payees: Payees,
+    token: Option<&'a str>,
+    waiting: Option<&'a WaitingWithdrawal>,
+    /// The coin to which an earlier signature has tied the order.
+    tied: Option<OutPoint>,
+    /// How many of the request's orders the signers may have admitted.
+    shown: u32,
 }
 
 /// Whom a transaction pays.
@@ -304,19 +274,24 @@ pub(super) struct Payees {
 }
 
 impl Payees {
-    fn pays(&self) -> Pays {
+    pub(super) fn pays(&self) -> Pays {
         let Some(sat) = self.amount_sat else { return Pays::Everything(self.first.clone()) };
         let first = TxOut { script_pubkey: self.first.clone(), value: Amount::from_sat(sat) };
         Pays::Several([first].into_iter().chain(self.more.clone()).collect())
     }
 
-    fn paid_sat(&self, tx: &Transaction) -> u64 {
-        let scripts: HashSet<_> = self.scripts().collect();
-        tx.output
-            .iter()
-            .filter(|output| scripts.contains(&output.script_pubkey))
-            .map(|output| output.value.to_sat())
-            .sum()
+    /// The script that gets everything, if one does.
+    pub(super) fn drains(&self) -> Option<ScriptBuf> {
+        self.amount_sat.is_none().then(|| self.first.clone())
+    }
+
+    /// How much of this transaction is for this request. A merge may also pay the same addresses for others.
+    pub(super) fn paid_sat(&self, tx: &Transaction) -> u64 {
+        let sat = |output: &TxOut| output.value.to_sat();
+        match self.amount_sat {
+            Some(first_sat) => first_sat + self.more.iter().map(sat).sum::<u64>(),
+            None => tx.output.iter().filter(|output| output.script_pubkey == self.first).map(sat).sum(),
+        }
     }
 
     pub(super) fn scripts(&self) -> impl Iterator<Item = &ScriptBuf> {
@@ -353,11 +328,26 @@ fn key(
     Key::parse(key, &asked)
 }
 
-fn answer(tx: &Transaction, fee: Amount, payees: &Payees) -> v1::SendCoinsResponse {
+/// Advises a client whose withdrawal has so many coins that its fee exceeds its order. They can give no pass, and LND's
+/// `SendCoins` has no fee limit. But each withdrawal orders a fee of its own.
+fn smaller_parts(amount_sat: u64, coins: u64, fee_sat: u64, ordered_sat: u64) -> Option<String> {
+    if fee_sat <= ordered_sat {
+        return None;
+    }
+    // The outputs weigh about as much as one coin, and the fee may need another.
+    let covered = (coins * ordered_sat / fee_sat).checked_sub(2).filter(|covered| *covered > 0)?;
+    let part_sat = amount_sat / coins * covered;
+    Some(format!(
+        "; or withdraw in parts of at most {part_sat}sat, because its {coins} coins cost {fee_sat}sat, and each \
+         withdrawal orders only {ordered_sat}sat for its fee"
+    ))
+}
+
+pub(super) fn answer(tx: &Transaction, fee: Amount, amount_sat: u64) -> v1::SendCoinsResponse {
     v1::SendCoinsResponse {
         txid: tx.compute_txid().to_string(),
         fee_sat: signed(fee.to_sat()),
-        amount_sat: signed(payees.paid_sat(tx)),
+        amount_sat: signed(amount_sat),
         transaction: consensus::encode::serialize_hex(tx),
         ..Default::default()
     }

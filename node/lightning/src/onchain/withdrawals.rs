@@ -1,7 +1,7 @@
 //! Lists and ends the withdrawals that have waited for approval.
 //!
 //! Each ends once, under the commit queue's mutex. So one commit has its last state, its token's charge and, if it was
-//! sent, its transaction. A cancellation needs no turn: it also stops a withdrawal that the signers are signing.
+//! sent, its transaction. A cancellation needs no turn: it stops a withdrawal until that is pending at the signers.
 //!
 //! A client may refund a failure, and an older copy of the database would still send it. So a failure has three steps,
 //! which any leader continues:
@@ -17,7 +17,10 @@ use tokio::{task::block_in_place, time::sleep};
 
 use super::{Onchain, approval::order, batch::show_all};
 use crate::{
-    calls::waiting::{State, WaitingWithdrawal, Withdrawal},
+    calls::{
+        pending::PendingSend,
+        waiting::{State, WaitingWithdrawal, Withdrawal},
+    },
     clock::unix_now,
     commit::queue::CommitLock,
     restore::MAY_BE_LOST,
@@ -39,6 +42,9 @@ impl Onchain {
         // A leader of release d57b3a5 sends a repeated request, and leaves its record open.
         if self.calls.reader().payment_key(key).await?.is_none() {
             self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
+        }
+        if let Some(pending) = PendingSend::get(&self.kv, key)?.filter(|it| !it.is_signed) {
+            return Err(pending.error());
         }
         self.publish_failure(key).await?;
         let found = Withdrawal::get(&self.kv, key)?;
@@ -111,7 +117,6 @@ impl Onchain {
 
     /// Deletes the old records whose key answers a repeated request without them.
     pub async fn prune_withdrawals(&self) -> Result<(), Error> {
-        block_in_place(|| self.unsent.prune());
         for it in block_in_place(|| Withdrawal::all(&self.kv))? {
             if matches!(it.state, State::Sent | State::Failed)
                 && it.created_ms / 1000 + KEPT_S < unix_now()
@@ -131,20 +136,16 @@ impl Onchain {
         }
     }
 
-    /// The last check before a transaction is published.
+    /// Ends the wait of the withdrawal under this key, if there is one.
     pub(super) fn mark_sent(
         &self,
         locked: &CommitLock<'_>,
         key: &str,
-        token: Option<&str>,
-        sent: &v1::SendCoinsResponse,
+        txid: String,
+        amount_sat: i64,
+        fee_sat: i64,
     ) -> Result<(), Error> {
-        self.gateways.must_not_be_revoked(token)?;
-        let Some(it) = Withdrawal::get(&self.kv, key)? else { return Ok(()) };
-        if !it.may_be_sent() {
-            return Err(it.error());
-        }
-        let (txid, amount_sat, fee_sat) = (sent.txid.clone(), sent.amount_sat, sent.fee_sat);
+        let Some(it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent) else { return Ok(()) };
         self.store_withdrawal(
             locked,
             &Withdrawal { state: State::Sent, reason: String::new(), txid, amount_sat, fee_sat, ..it },
@@ -152,11 +153,13 @@ impl Onchain {
         Ok(())
     }
 
-    /// Does nothing unless a withdrawal waits under the key.
+    /// Does nothing unless a withdrawal waits under the key, and is not pending at the signers.
     pub(super) fn change_withdrawal(&self, key: &str, change: impl FnOnce(&mut Withdrawal)) -> Result<(), Error> {
         block_in_place(|| {
             self.calls.queue().with_state(|locked| {
-                if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent) {
+                if let Some(mut it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent)
+                    && !PendingSend::exists(&self.kv, key)
+                {
                     change(&mut it);
                     self.store_withdrawal(locked, &it);
                 }

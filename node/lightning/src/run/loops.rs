@@ -170,9 +170,9 @@ async fn finish_spending(node: Arc<LightningNode>) {
     );
 }
 
-/// Sends the withdrawals that wait, once they are approved.
+/// Sends the withdrawals that wait for approval or for their signature.
 async fn resume_withdrawals(node: Arc<LightningNode>) {
-    node.onchain.drive_withdrawals().await;
+    tokio::join!(node.onchain.drive_withdrawals(), node.onchain.clone().finish_pending());
 }
 
 /// Sends messages that a commit has released.

@@ -148,6 +148,7 @@ impl LightningNode {
         }
         self.restore().note_undecided();
         self.payments.sending.accepted.expire_all(locked);
+        self.onchain.give_up_pending(locked);
         self.onchain.give_up_withdrawals(locked, withdrawals);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));

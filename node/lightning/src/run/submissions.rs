@@ -1,6 +1,5 @@
 //! The gateways' calls `Submit` and `Fence`, which concern both payments and withdrawals.
 
-use bitcoin::{Txid, hashes::Hash};
 use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
@@ -9,7 +8,6 @@ use holdfast_proto::{
         fence_request::{Failures, Subject},
         submit_request::Call,
     },
-    signer::v1::OrderState,
 };
 
 use super::LightningNode;
@@ -17,7 +15,6 @@ use crate::{
     calls::parse,
     gateways::{Spending, Submission, is_denial},
     payments::records::{payment_message, undecided_message},
-    restore::MAY_BE_LOST,
 };
 
 impl LightningNode {
@@ -59,46 +56,15 @@ impl LightningNode {
                 answer = self.payments.sending.send_to_route(call, submission).await?;
             }
             Call::SendCoins(call) => {
-                if let Some(sent) = self.lost_withdrawal(&call).await? {
-                    return Ok(v1::SubmitResponse { withdrawal: Some(sent), ..answer });
-                }
+                let asked = call.clone();
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
                 let token = submission.token().map(str::to_owned);
                 let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
-                answer.withdrawal = Some(self.gateways.withdraw(submission, send).await?);
+                answer.withdrawal =
+                    Some(self.onchain.unless_lost(&asked, self.gateways.withdraw(submission, send)).await?);
             }
         }
         Ok(answer)
-    }
-
-    /// Returns the transaction if lost commits have sent this withdrawal, and fails if they may have. The signers would
-    /// refuse it, and the client would read that as "not sent".
-    pub async fn lost_withdrawal(&self, call: &v1::SendCoinsRequest) -> Result<Option<v1::SendCoinsResponse>, Error> {
-        if self.restore().loss_accepted_ms().is_none()
-            || self.calls.reader().payment_key(&call.idempotency_key).await?.is_some()
-        {
-            return Ok(None);
-        }
-        if call.order.is_empty() && !call.idempotency_key.is_empty() && self.restore().is_undecided() {
-            return Err(Error::Internal(MAY_BE_LOST.into()));
-        }
-        let outcome = self.payments.sending.outcome_of_order(&call.order).await?;
-        let sent = match (outcome.state(), Txid::from_slice(&outcome.txid)) {
-            (OrderState::Unknown | OrderState::Unpaid, _) if self.restore().may_lack_orders() => {
-                let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
-                return Err(Error::Internal(format!("the lost guard may have signed this withdrawal: {remedy}")));
-            }
-            (OrderState::Unknown | OrderState::Unpaid, _) => return Ok(None),
-            (OrderState::InUse | OrderState::CarriedOut, Ok(txid)) => self.onchain.sent_as(call, txid)?,
-            _ => None,
-        };
-        // Only the same coins make the repeat a replacement.
-        if sent.is_some() || outcome.state() == OrderState::InUse && self.onchain.has_attempt(call)? {
-            // A first call under this key may still wait for its commit.
-            return self.calls.committed().await.map(|()| sent);
-        }
-        let remedy = "ask again after the next block, or look for it in the signers' journal";
-        Err(Error::Internal(format!("the database has lost this withdrawal, and it may be sent: {remedy}")))
     }
 
     pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {

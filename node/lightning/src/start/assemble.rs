@@ -38,7 +38,7 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     metrics::NodeMetrics,
-    onchain::{Onchain, unsent::UnsentWithdrawals},
+    onchain::{Onchain, fate::is_replaced},
     payments::{
         Payments,
         forwarding::{forwards::Forwards, screening::Screening},
@@ -163,7 +163,13 @@ impl LightningNode {
 /// Starts with the wallet's unconfirmed transactions, which the last leader may not have sent.
 fn outbox(core: &Core) -> Outbox {
     let wallet = core.wallet.clone();
-    let outbox = Outbox::start(core.shared.bitcoind.clone(), move |tx| wallet.saw_unconfirmed(tx));
+    let kv = core.shared.kv.clone();
+    let outbox = Outbox::start(core.shared.bitcoind.clone(), move |tx| {
+        // An original that was still in the queue must not displace its replacement.
+        if !is_replaced(&kv, &wallet, tx.compute_txid()) {
+            wallet.saw_unconfirmed(tx);
+        }
+    });
     for package in core.wallet.unconfirmed_packages() {
         outbox.send(package);
     }
@@ -222,7 +228,6 @@ fn onchain(
         network: *network,
         wallet: wallet.clone(),
         signing_wallet: memory.signing_wallet.clone(),
-        unsent: UnsentWithdrawals::load(kv.clone(), wallet.clone()),
         consolidation_sat_per_vb,
         fees: fees.clone(),
         bitcoind: bitcoind.clone(),

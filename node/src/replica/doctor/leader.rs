@@ -118,6 +118,11 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
                 .found("wallet", format!("its confirmed coins lack {}sat of the reserve", balance.reserve_missing_sat)),
         );
     }
+    if let Some(newest) = balance.dropped_send_txids.last() {
+        let count = balance.dropped_send_txids.len();
+        let command = format!("holdfast wallet bump {newest} --chain --fee-rate RATE");
+        all.push(DROPPED.found("wallet", format!("the mempool lacks {count} of its transactions: run `{command}`")));
+    }
     if balance.underfunded_claim_count > 0 {
         all.push(
             CLAIMS.found("wallet", format!("claims that bid less than they need: {}", balance.underfunded_claim_count)),
@@ -233,6 +238,12 @@ const RESERVE: Check = Check {
     risk: "if fees are high when channels close, you may lose their HTLCs",
     remedy: "send coins to the wallet: docs/how-to/wallet.md",
 };
+const DROPPED: Check = Check {
+    name: "withdrawals-dropped",
+    severity: Risk,
+    risk: "their payees have a txid and no money, and their change cannot pay others",
+    remedy: "bump them to the rate of `holdfast wallet quote --blocks 2`, and never send them again: docs/how-to/wallet.md",
+};
 const CLAIMS: Check = Check {
     name: "claims",
     severity: Outage,
@@ -280,6 +291,7 @@ mod tests {
             (|it| it.difference_msat = 1, "ledger"),
             (|it| it.balance = None, "reserve-unchecked"),
             (|it| it.balance.as_mut().unwrap().reserve_missing_sat = 1, "reserve"),
+            (|it| it.balance.as_mut().unwrap().dropped_send_txids = vec!["ab".into()], "withdrawals-dropped"),
             (|it| it.balance.as_mut().unwrap().underfunded_claim_count = 1, "claims"),
         ];
         for (damage, check) in rows {

@@ -1,6 +1,6 @@
 //! Raises the fees of stuck transactions.
 
-use bdk_wallet::{chain::ChainPosition, error::CreateTxError};
+use bdk_wallet::error::CreateTxError;
 use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, Weight};
 
 use crate::{
@@ -10,7 +10,7 @@ use crate::{
         selection::{DUST, Draft, input_fee, input_weight, too_little},
         spend::{assemble, build, not_held},
     },
-    transactions::unconfirmed::{Unconfirmed, parents},
+    transactions::unconfirmed::Unconfirmed,
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -31,8 +31,21 @@ impl Bump {
     }
 }
 
+/// What a replacement must exceed in the mempool, beside the wallet's own transactions.
+#[derive(Clone, Copy, Debug)]
+pub struct Outbid {
+    /// The fees of the payees' transactions that it evicts.
+    pub fees: Amount,
+    pub feerate: FeeRate,
+}
+
+/// The weight of a transaction without its inputs and outputs.
+const FRAME: Weight = Weight::from_wu(42);
 /// The weight of a transaction with one P2WPKH output, without its input.
 const CHILD: Weight = Weight::from_wu(42 + 124);
+
+const MUST_STAY: &str = "must keep its txid, because a channel's funding, a claim or a pending transaction builds on it: \
+    raise the fee of the newest transaction in its chain";
 
 impl Wallet {
     /// Builds a transaction that raises the fee rate of a stuck one and its unconfirmed ancestors to `feerate`: a replacement
@@ -47,15 +60,52 @@ impl Wallet {
         drains: Option<&ScriptBuf>,
     ) -> Result<Bump, WalletError> {
         let mut inner = self.lock();
+        let purse = purse(&inner, reserve);
+        if replaceable {
+            let stuck = Stuck::of(&inner, &[txid])?;
+            let draft = Draft { rest_to: drains, ..Draft::new(stuck.raised(&inner, feerate)?) };
+            return self.replace(&mut inner, &purse, &stuck, draft).map(Bump::Replacement);
+        }
         let stuck = stuck(&inner, txid)?;
-        // The fee may come out of the reserve's unconfirmed part: confirming that sooner is what the reserve needs.
-        let purse = inner.purse(Reserve { total: Amount::ZERO, ..reserve });
-        let psbt = match replaceable {
-            true => replacement(&mut inner, &purse, &stuck, feerate, drains)?,
-            false => child(&mut inner, &stuck, feerate)?,
-        };
-        let psbt = self.promise(&mut inner, &purse, psbt)?;
-        Ok(if replaceable { Bump::Replacement(psbt) } else { Bump::Child(psbt) })
+        let psbt = child(&mut inner, &stuck, feerate)?;
+        self.promise(&mut inner, &purse, psbt).map(Bump::Child)
+    }
+
+    /// Lists this transaction and all connected ones that one replacement can merge with it, parents first.
+    pub fn chain(&self, txid: Txid, is_replaceable: impl Fn(Txid) -> bool) -> Result<Vec<Txid>, WalletError> {
+        let inner = self.lock();
+        stuck(&inner, txid)?;
+        let must_stay =
+            |txid, tx: &Transaction| !is_replaceable(txid) || outputs(txid, tx).any(|(coin, _)| inner.is_taken(coin));
+        let chain = Unconfirmed::of(&inner.wallet).mergeable(txid, must_stay);
+        if chain.is_empty() { Err(WalletError::Bump(txid, MUST_STAY.into())) } else { Ok(chain) }
+    }
+
+    /// Builds one transaction that replaces a whole [chain](Self::chain). It keeps every payment, and every input from
+    /// outside the chain. It pays more than `feerate` if a mempool would otherwise keep the originals.
+    pub fn build_merge(
+        &self,
+        chain: &[Txid],
+        feerate: FeeRate,
+        outbid: Outbid,
+        reserve: Reserve,
+        drains: Option<&ScriptBuf>,
+    ) -> Result<Psbt, WalletError> {
+        let mut inner = self.lock();
+        let purse = purse(&inner, reserve);
+        let stuck = Stuck::of(&inner, chain)?;
+        let feerate = stuck.raised(&inner, feerate)?.max(above(stuck.rival_rate.max(outbid.feerate)));
+        let draft = Draft { rest_to: drains, outbids: Some(stuck.fees + outbid.fees), ..Draft::new(feerate) };
+        self.replace(&mut inner, &purse, &stuck, draft)
+    }
+
+    /// Also promises the originals' change to the replacement, so that nothing is built on them meanwhile.
+    fn replace(&self, inner: &mut Inner, purse: &Purse, stuck: &Stuck, draft: Draft<'_>) -> Result<Psbt, WalletError> {
+        let psbt = replacement(inner, purse, stuck, draft)?;
+        let psbt = self.promise(inner, purse, psbt)?;
+        stuck.change.iter().for_each(|(coin, _)| inner.wallet.lock_outpoint(*coin));
+        self.record(inner);
+        Ok(psbt)
     }
 
     /// The unconfirmed child that does nothing but pay for this transaction.
@@ -67,17 +117,91 @@ impl Wallet {
         };
         inner.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied().find(only_pays)
     }
+}
 
-    /// Forgets an unconfirmed transaction that another one replaces.
-    pub fn replaced(&self, txid: Txid) {
-        let mut inner = self.lock();
-        let seen = match inner.wallet.get_tx(txid).map(|tx| tx.chain_position) {
-            Some(ChainPosition::Unconfirmed { last_seen, .. }) => last_seen.unwrap_or(0),
-            _ => return,
+/// The transactions that one replacement replaces, taken as one.
+struct Stuck {
+    /// The inputs that none of them has created.
+    coins: Vec<Usable>,
+    payments: Vec<TxOut>,
+    /// The change that none of them spends, smallest first.
+    change: Vec<(OutPoint, TxOut)>,
+    fees: Amount,
+    lowest_rate: FeeRate,
+    /// The highest rate among those that share an input with the replacement. Bitcoin Core before 31 demands more.
+    rival_rate: FeeRate,
+    height: u32,
+}
+
+impl Stuck {
+    fn of(inner: &Inner, txids: &[Txid]) -> Result<Self, WalletError> {
+        let graph = inner.wallet.tx_graph();
+        let mut all = Self {
+            coins: Vec::new(),
+            payments: Vec::new(),
+            change: Vec::new(),
+            fees: Amount::ZERO,
+            lowest_rate: FeeRate::MAX,
+            rival_rate: FeeRate::ZERO,
+            height: 0,
         };
-        inner.wallet.evict(txid, seen + 1);
-        self.record(&mut inner);
+        for &txid in txids {
+            let tx = stuck(inner, txid)?;
+            let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
+            let foreign = || refuse("spends coins that are not the wallet's");
+            let fee = graph.calculate_fee(&tx).map_err(|_| foreign())?;
+            all.fees += fee;
+            all.lowest_rate = all.lowest_rate.min(fee / tx.weight());
+            all.height = all.height.max(tx.lock_time.to_consensus_u32());
+            for coin in tx.input.iter().map(|input| input.previous_output).filter(|coin| !txids.contains(&coin.txid)) {
+                all.coins.push(Usable::new(coin, inner.wallet.scripts().txout(coin).ok_or_else(foreign)?.1));
+                all.rival_rate = all.rival_rate.max(fee / tx.weight());
+            }
+            for (coin, output) in outputs(txid, &tx) {
+                let child = graph.outspends(coin).iter().find(|child| inner.wallet.get_tx(**child).is_some());
+                if child.is_some_and(|child| !txids.contains(child)) {
+                    return Err(refuse(
+                        "has change that another transaction spends: raise the fee of that one, or replace both with \
+                         --chain",
+                    ));
+                } else if inner.is_taken(coin) {
+                    return Err(refuse(MUST_STAY));
+                } else if !is_change(inner, output) {
+                    all.payments.push(output.clone());
+                } else if child.is_none() {
+                    all.change.push((coin, output.clone()));
+                }
+            }
+        }
+        all.change.sort_by_key(|(_, output)| output.value);
+        Ok(all)
     }
+
+    /// Returns the rate at which the replacement lifts its unconfirmed ancestors to `feerate` too.
+    fn raised(&self, inner: &Inner, feerate: FeeRate) -> Result<FeeRate, WalletError> {
+        let parents = self.coins.iter().map(|coin| coin.outpoint.txid);
+        let shortfall = Unconfirmed::of(&inner.wallet).below(parents, feerate).shortfall(feerate);
+        let outputs = self.payments.iter().chain(self.change.iter().map(|(_, output)| output)).map(TxOut::weight);
+        let weight = FRAME + self.coins.iter().map(|coin| input_weight(coin.form)).chain(outputs).sum::<Weight>();
+        let for_ancestors = shortfall.to_sat().saturating_mul(1000).div_ceil(weight.to_wu());
+        let feerate = FeeRate::from_sat_per_kwu(feerate.to_sat_per_kwu().saturating_add(for_ancestors));
+        let required = above(self.lowest_rate);
+        if feerate < required { Err(CreateTxError::FeeRateTooLow { required }.into()) } else { Ok(feerate) }
+    }
+}
+
+/// The lowest rate that replaces a transaction of this rate.
+fn above(rate: FeeRate) -> FeeRate {
+    FeeRate::from_sat_per_kwu(rate.to_sat_per_kwu().saturating_add(FeeRate::BROADCAST_MIN.to_sat_per_kwu()))
+}
+
+/// The fee may come out of the reserve's unconfirmed part: confirming that sooner is what the reserve needs.
+fn purse(inner: &Inner, reserve: Reserve) -> Purse {
+    inner.purse(Reserve { total: Amount::ZERO, ..reserve })
+}
+
+fn outputs(txid: Txid, tx: &Transaction) -> impl Iterator<Item = (OutPoint, &TxOut)> {
+    (0..).map(move |vout| OutPoint { txid, vout }).zip(&tx.output)
 }
 
 /// The transaction, if it is unconfirmed.
@@ -90,57 +214,43 @@ fn stuck(inner: &Inner, txid: Txid) -> Result<Transaction, WalletError> {
     }
 }
 
-fn replacement(
-    inner: &mut Inner,
-    purse: &Purse,
-    stuck: &Transaction,
-    feerate: FeeRate,
-    drains: Option<&ScriptBuf>,
-) -> Result<Psbt, WalletError> {
-    let txid = stuck.compute_txid();
-    let refuse = |why: String| WalletError::Bump(txid, why);
-    let is_known = |child: &Txid| inner.wallet.get_tx(*child).is_some();
-    if inner.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).any(is_known) {
-        return Err(refuse("has change that another transaction spends: raise the fee of that one".into()));
-    }
-    let shortfall = Unconfirmed::of(&inner.wallet).below(parents(stuck), feerate).shortfall(feerate);
-    let for_ancestors = (shortfall.to_sat().saturating_mul(1000)).div_ceil(stuck.weight().to_wu());
-    let feerate = FeeRate::from_sat_per_kwu(feerate.to_sat_per_kwu().saturating_add(for_ancestors));
-    let coin = |outpoint| Some(Usable::new(outpoint, inner.wallet.scripts().txout(outpoint)?.1));
-    let coins: Option<Vec<Usable>> = stuck.input.iter().map(|input| coin(input.previous_output)).collect();
-    let Some((mut coins, paid)) = coins.zip(inner.wallet.tx_graph().calculate_fee(stuck).ok()) else {
-        return Err(refuse("spends coins that are not the wallet's".into()));
-    };
-    let required = (paid / stuck.weight()).to_sat_per_kwu() + FeeRate::BROADCAST_MIN.to_sat_per_kwu();
-    if feerate.to_sat_per_kwu() < required {
-        return Err(CreateTxError::FeeRateTooLow { required: FeeRate::from_sat_per_kwu(required) }.into());
-    }
-    // Of two outputs of the wallet, the smaller one is the reserve.
-    let change = stuck.output.iter().filter(|output| is_change(inner, output)).max_by_key(|output| output.value);
-    let pays_fee = drains.or(change.map(|output| &output.script_pubkey));
-    let others = stuck.output.iter().filter(|output| Some(&output.script_pubkey) != pays_fee);
-    let payments: Vec<TxOut> = others.cloned().collect();
-    let draft = Draft { payments: &payments, rest_to: pays_fee, ..Draft::new(feerate) };
+/// `terms` has the fee, and the script that received everything, if one did.
+fn replacement(inner: &mut Inner, purse: &Purse, stuck: &Stuck, terms: Draft<'_>) -> Result<Psbt, WalletError> {
+    let drains = terms.rest_to;
+    // The largest change pays the fee. A smaller one is usually the reserve.
+    let mut change: Vec<&TxOut> = stuck.change.iter().map(|(_, output)| output).collect();
+    let pays_fee = drains.or_else(|| change.pop().map(|output| &output.script_pubkey));
     // Before Bitcoin Core 31, a replacement may add no unconfirmed coin. We add none that would lose half of its value.
     let mut further = if drains.is_some() { Vec::new() } else { not_held(purse) };
-    further.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(feerate));
-    let plan = loop {
-        match (draft.with(coins.clone()), further.pop()) {
-            (Err(WalletError::Build(CreateTxError::CoinSelection(_))), Some(largest)) => coins.push(largest),
-            (plan, _) => break plan?,
+    further.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(terms.feerate));
+    let mut coins = stuck.coins.clone();
+    loop {
+        let others = stuck.payments.iter().chain(change.iter().copied());
+        let payments: Vec<TxOut> = others.filter(|output| Some(&output.script_pubkey) != drains).cloned().collect();
+        let draft = Draft { payments: &payments, rest_to: pays_fee, ..terms };
+        let plan = draft.with(coins.clone());
+        if matches!(plan, Err(WalletError::Build(CreateTxError::CoinSelection(_)))) && drains.is_none() {
+            if let Some(largest) = further.pop() {
+                coins.push(largest);
+                continue;
+            }
+            // A merge can have the change of many transactions.
+            if terms.outbids.is_some() && change.pop().is_some() {
+                continue;
+            }
         }
-    };
-    if let Some(payee) = drains.filter(|_| plan.rest.is_none()) {
-        return Err(too_little(sum(&coins) + payee.minimal_non_dust(), sum(&coins)));
+        let plan = plan?;
+        return match (drains, plan.rest) {
+            (Some(payee), None) => Err(too_little(sum(&coins) + payee.minimal_non_dust(), sum(&coins))),
+            _ => build(inner, &plan, stuck.height),
+        };
     }
-    build(inner, &plan, stuck.lock_time.to_consensus_u32())
 }
 
 fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psbt, WalletError> {
     let txid = stuck.compute_txid();
     let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
-    let is_free = |coin: OutPoint| !inner.wallet.is_outpoint_locked(coin) && !inner.reservations.has(&coin);
-    let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && is_free(coin.outpoint));
+    let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && !inner.is_taken(coin.outpoint));
     let Some(own) = own.max_by_key(|coin| coin.txout.value).cloned() else {
         return Err(refuse("cannot be replaced safely, and has no output of the wallet that could pay a fee"));
     };

@@ -42,17 +42,20 @@ impl Wallet {
             parent: unconfirmed.get(coin.outpoint.txid).cloned(),
             ancestors: unconfirmed.below([coin.outpoint.txid], FeeRate::MAX),
         };
-        inner.wallet.list_unspent().filter(|coin| inner.may_pay(coin)).map(describe).collect()
+        inner.wallet.list_unspent().filter(|coin| inner.may_pay_claim(coin)).map(describe).collect()
     }
 
     /// Reserves coins for a claim until one of the outputs that it `needs` is spent for good. Returns false if one of the
     /// coins was promised to something else meanwhile.
     pub fn reserve_for(&self, claim: ClaimId, needs: &BTreeSet<OutPoint>, coins: &[OutPoint]) -> bool {
         let mut inner = self.lock();
-        let is_free = |coin: &OutPoint| inner.wallet.get_utxo(*coin).is_some_and(|coin| inner.may_pay(coin));
+        let is_free = |coin: &OutPoint| inner.wallet.get_utxo(*coin).is_some_and(|coin| inner.may_pay_claim(coin));
         let free = coins.iter().all(is_free);
         if free {
             inner.reservations.reserve(self.kv(), claim, needs, coins);
+            // This breaks the promise of a coin that was offered to claims.
+            coins.iter().for_each(|coin| inner.wallet.unlock_outpoint(*coin));
+            self.record(&mut inner);
         }
         free
     }

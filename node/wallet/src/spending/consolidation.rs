@@ -27,8 +27,6 @@ impl Wallet {
         let (set_aside, worthwhile) = (purse.set_aside(), input_fee(feerate) * 2);
         let mut coins =
             purse.those(|coin| coin.is_confirmed() && coin.value > worthwhile && !set_aside.contains(&coin.outpoint));
-        let avoided = inner.avoided_coins();
-        coins.retain(|coin| !avoided.contains(&coin.outpoint));
         coins.truncate(coins.len().saturating_sub(spared).min(most));
         if coins.len() < least {
             return Ok(None);

@@ -6,6 +6,7 @@ pub mod bump;
 pub mod claims;
 pub mod consolidation;
 pub mod oversized;
+pub mod promises;
 pub mod reservations;
 pub mod reserve;
 pub mod selection;

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 
+use bdk_wallet::chain::ChainPosition;
 use bitcoin::Txid;
 
 use crate::{spending::selection::must_be_relayed, wallet::Wallet};
@@ -21,7 +22,18 @@ impl Wallet {
                 }
             }
         }
-        hopeless.iter().for_each(|txid| self.replaced(*txid));
+        hopeless.iter().for_each(|txid| self.forget(*txid));
         hopeless
+    }
+
+    /// Stops counting an unconfirmed transaction.
+    pub(crate) fn forget(&self, txid: Txid) {
+        let mut inner = self.lock();
+        let seen = match inner.wallet.get_tx(txid).map(|tx| tx.chain_position) {
+            Some(ChainPosition::Unconfirmed { last_seen, .. }) => last_seen.unwrap_or(0),
+            _ => return,
+        };
+        inner.wallet.evict(txid, seen + 1);
+        self.record(&mut inner);
     }
 }

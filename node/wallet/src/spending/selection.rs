@@ -4,7 +4,7 @@
 //! surplus that goes to miners. `bdk_coin_select` computes it. Its own search copies all coins at each step. Ours weigh
 //! about the same, so a few passes over the sorted coins find the choices worth comparing.
 
-use bdk_coin_select::{Candidate, ChangePolicy, CoinSelector, DrainWeights, Target, TargetFee, TargetOutputs};
+use bdk_coin_select::{Candidate, ChangePolicy, CoinSelector, DrainWeights, Replace, Target, TargetFee, TargetOutputs};
 use bdk_wallet::{coin_selection::InsufficientFunds, error::CreateTxError};
 use bitcoin::{Amount, FeeRate, ScriptBuf, TxOut, Weight, policy::MAX_STANDARD_TX_WEIGHT};
 
@@ -33,6 +33,8 @@ pub(crate) struct Draft<'a> {
     /// Receives the rest instead of the wallet.
     pub rest_to: Option<&'a ScriptBuf>,
     pub feerate: FeeRate,
+    /// The fees of the transactions that it evicts from the mempool, which it must exceed.
+    pub outbids: Option<Amount>,
 }
 
 /// A draft with its coins.
@@ -47,7 +49,7 @@ pub(crate) struct Plan<'a> {
 
 impl<'a> Draft<'a> {
     pub(crate) fn new(feerate: FeeRate) -> Self {
-        Self { payments: &[], kept: None, rest_to: None, feerate }
+        Self { payments: &[], kept: None, rest_to: None, feerate, outbids: None }
     }
 
     /// Pays with the choice that wastes least. It has at most one coin more than it needs. `coins` are sorted by value.
@@ -118,7 +120,7 @@ impl<'a> Draft<'a> {
         let payments = self.payments.iter().map(|payment| (payment.weight(), payment.value));
         let outputs = payments.chain(self.kept.map(|kept| (OUTPUT, kept)));
         Target {
-            fee: TargetFee::from_feerate(rate(self.feerate)),
+            fee: TargetFee { rate: rate(self.feerate), replace: self.outbids.map(|fee| Replace::new(fee.to_sat())) },
             outputs: TargetOutputs::fund_outputs(outputs.map(|(weight, value)| (weight.to_wu(), value.to_sat()))),
         }
     }

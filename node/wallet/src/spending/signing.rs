@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use bitcoin::{Psbt, Transaction, Witness};
 use holdfast_proto::error::Error;
-use holdfast_signer_client::RemoteKeys;
+use holdfast_signer_client::{RemoteKeys, attach_creators};
 
 use crate::{
-    transactions::graph::Graph,
+    transactions::{conflicts::conflicts, graph::Graph},
     wallet::{Wallet, WalletError},
 };
 
@@ -20,6 +20,18 @@ pub struct SigningWallet {
 impl SigningWallet {
     pub fn new(wallet: Arc<Wallet>, keys: Arc<RemoteKeys>) -> Self {
         Self { wallet, keys }
+    }
+
+    /// Like [`Self::sign`], for a transaction that spends only the wallet's coins. The signer also gets the transactions
+    /// that it replaces, because an order may be tied to their change.
+    pub fn sign_send(&self, tx: &Transaction) -> Result<Transaction, Error> {
+        let mut psbt = Psbt::from_unsigned_tx(tx.clone()).map_err(|error| Error::Internal(error.to_string()))?;
+        let replaced: Vec<_> = {
+            let wallet = &self.wallet.lock().wallet;
+            conflicts(wallet, tx).into_iter().filter_map(|txid| wallet.tx_graph().get_tx(txid)).collect()
+        };
+        attach_creators(&mut psbt, replaced.iter().map(Arc::as_ref));
+        self.sign(psbt)
     }
 
     /// Lets the signer sign the wallet's inputs of a transaction. Blocks while the signer is down. An error means that it

@@ -1,11 +1,12 @@
 //! Builds payments, which may use chosen coins or send everything.
 
-use std::collections::{BTreeSet, HashSet};
+use std::collections::BTreeSet;
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Weight,
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, WPubkeyHash,
     absolute::LockTime,
+    hashes::Hash,
     key::rand::{SeedableRng, rngs::StdRng, seq::SliceRandom},
     transaction::Version,
 };
@@ -17,7 +18,6 @@ use crate::{
         selection::{Draft, Plan, input_fee},
         signing::describe,
     },
-    transactions::unconfirmed::{Ancestors, Unconfirmed, parents},
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -27,6 +27,8 @@ pub struct Spend {
     pub pays: Pays,
     /// Only these coins; any if empty.
     pub coins: Vec<OutPoint>,
+    /// The payment leaves these coins alone.
+    pub without: Vec<OutPoint>,
     pub feerate: FeeRate,
     pub reserve: Reserve,
     /// The chain's height.
@@ -56,10 +58,6 @@ const SMALLEST_OUTPUT: Amount = Amount::from_sat(1000);
 
 /// Before version 31, Bitcoin Core relays at most 25 connected transactions. One is left for a child that raises the fee.
 const RELAYED_CLUSTER: usize = 23;
-/// Bitcoin Core relays connected transactions of at most 101,000 vB together.
-const CLUSTER_WEIGHT: Weight = Weight::from_wu(404_000);
-/// The most that a signature and its key add to an input.
-const WITNESS: Weight = Weight::from_wu(110);
 
 /// A payment takes up to this many more coins to stay independent of unconfirmed transactions.
 const EXTRA_COINS: usize = 3;
@@ -69,19 +67,33 @@ const COINS_FOR_A_BLOCK: usize = 20;
 const WASTED_PART: u64 = 100;
 
 impl Wallet {
-    /// Builds a payment from the coins of an earlier attempt, and adds others if a higher fee needs them. Returns `None` if
-    /// they are gone, or if `spend` names coins itself.
-    pub fn build_spend_again(&self, spend: &Spend, earlier: &[OutPoint]) -> Option<Psbt> {
+    /// Like [`Wallet::build_spend`], but the payment spends `coin`, and others as it needs them.
+    pub fn build_spend_with(&self, spend: &Spend, coin: OutPoint) -> Result<Psbt, WalletError> {
+        let from = |coins| self.build_spend(&Spend { coins, ..spend.clone() });
         if !spend.coins.is_empty() {
-            return None;
+            return match spend.coins.contains(&coin) {
+                true => self.build_spend(spend),
+                false => Err(WalletError::Coin(coin, "must be among the chosen coins")),
+            };
         }
-        let from = |coins| self.build_spend(&Spend { coins, ..spend.clone() }).ok();
-        from(earlier.to_vec()).or_else(|| {
-            let fresh = self.build_spend(spend).ok()?.unsigned_tx;
-            self.release(&fresh);
-            let others = fresh.input.iter().map(|input| input.previous_output).filter(|coin| !earlier.contains(coin));
-            from(earlier.iter().copied().chain(others).collect())
-        })
+        if !matches!(spend.pays, Pays::Everything(_))
+            && let Ok(alone) = from(vec![coin])
+        {
+            return Ok(alone);
+        }
+        from(spent(&self.preview(spend)?.unsigned_tx).into_iter().chain([coin]).collect())
+    }
+
+    /// Like [`Wallet::build_spend`], but takes no coins and no addresses. The result only serves to ask bitcoind: its
+    /// change goes to a placeholder.
+    pub fn preview(&self, spend: &Spend) -> Result<Psbt, WalletError> {
+        let mut inner = self.lock();
+        let purse = purse_for(&inner, spend);
+        quote(&inner, &purse, spend)?;
+        let payments = spend.pays.payments();
+        let plan = plan(&inner, &purse, spend, &payments)?;
+        let outputs = outputs(&plan, || ScriptBuf::new_p2wpkh(&WPubkeyHash::all_zeros()));
+        assemble(&mut inner, &Vec::from_iter(outpoints(&plan.coins)), outputs, spend.height)
     }
 
     /// Like [`Wallet::build_spend`], with any coins.
@@ -95,20 +107,27 @@ impl Wallet {
         reserve: Reserve,
     ) -> Result<Psbt, WalletError> {
         let feerate = FeeRate::from_sat_per_kwu(feerate_sat_per_kw.into());
-        self.build_spend(&Spend { pays: Pays::Amount(script, amount), coins: vec![], feerate, reserve, height })
+        self.build_spend(&Spend {
+            pays: Pays::Amount(script, amount),
+            coins: vec![],
+            without: vec![],
+            feerate,
+            reserve,
+            height,
+        })
     }
 
     /// The fee that [`Wallet::build_spend`] would pay. Promises no coins, not even for a moment.
     pub fn quote(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let inner = self.lock();
-        quote(&inner, &inner.purse(spend.reserve), spend)
+        quote(&inner, &purse_for(&inner, spend), spend)
     }
 
     /// Like [`Wallet::quote`], but looks past a division that has not begun. Only a refused withdrawal begins one, so a
     /// caller who waited for a quote first would wait forever.
     pub fn quote_withdrawal(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let inner = self.lock();
-        let purse = inner.purse(spend.reserve);
+        let purse = purse_for(&inner, spend);
         match quote(&inner, &purse, spend) {
             Err(WalletError::ReserveUnconfirmed { .. }) if spend.coins.is_empty() && needs_division(&purse) => {
                 let rest = division(&purse, spend.feerate)?.rest;
@@ -129,7 +148,7 @@ impl Wallet {
     /// Builds an unsigned transaction, and promises its coins to it until it is broadcast or you call [`Wallet::release`].
     pub fn build_spend(&self, spend: &Spend) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
-        let purse = inner.purse(spend.reserve);
+        let purse = purse_for(&inner, spend);
         let payments = spend.pays.payments();
         let plan = plan(&inner, &purse, spend, &payments)?;
         let psbt = build(&mut inner, &plan, spend.height)?;
@@ -164,29 +183,16 @@ impl Wallet {
         kept.map(|()| psbt)
     }
 
-    /// Whether the wallet's own transactions leave no room for this unsigned one, in a mempool that takes `limit`
-    /// connected transactions.
-    pub fn overfills_cluster(&self, tx: &Transaction, limit: usize) -> bool {
-        let inner = self.lock();
-        let unconfirmed = Unconfirmed::of(&inner.wallet);
-        let relatives = unconfirmed.cluster_size(parents(tx));
-        let weight = unconfirmed.cluster_weight(parents(tx)) + tx.weight() + WITNESS * tx.input.len() as u64;
-        relatives >= limit || (relatives > 0 && weight > CLUSTER_WEIGHT)
-    }
-
-    /// The unconfirmed ancestors of a transaction, parents first. Returns `None` if it or one of them pays less than `floor`.
-    pub fn ancestors_paying(&self, tx: &Transaction, floor: FeeRate) -> Option<Vec<Transaction>> {
-        let rate = self.fee(tx)? / tx.weight();
-        let inner = self.lock();
-        let unconfirmed = Unconfirmed::of(&inner.wallet);
-        let pays_enough = rate >= floor && unconfirmed.below(parents(tx), floor) == Ancestors::NONE;
-        pays_enough.then(|| unconfirmed.ancestors(tx))
-    }
-
     /// The fee of a transaction whose inputs the wallet knows.
     pub fn fee(&self, tx: &Transaction) -> Option<Amount> {
         self.lock().wallet.tx_graph().calculate_fee(tx).ok()
     }
+}
+
+fn purse_for(inner: &Inner, spend: &Spend) -> Purse {
+    let mut purse = inner.purse(spend.reserve);
+    purse.coins.retain(|coin| !spend.without.contains(&coin.outpoint));
+    purse
 }
 
 fn quote(inner: &Inner, purse: &Purse, spend: &Spend) -> Result<Amount, WalletError> {
@@ -212,7 +218,7 @@ fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut
     let draft = Draft { payments, ..Draft::new(spend.feerate) };
     match &spend.pays {
         Pays::Everything(script) => drain(purse, Draft { rest_to: Some(script), ..draft }, named),
-        Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named, &inner.avoided_coins()),
+        Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named),
     }
 }
 
@@ -234,33 +240,16 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
     Ok(())
 }
 
-fn pay<'a>(
-    purse: &Purse,
-    draft: Draft<'a>,
-    named: Option<Vec<Usable>>,
-    avoided: &HashSet<OutPoint>,
-) -> Result<Plan<'a>, WalletError> {
+fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
     let plan = match named {
         Some(coins) => draft.with(coins)?,
-        None => avoid(purse, select(purse, draft)?, avoided),
+        None => select(purse, draft)?,
     };
     let Some(kept) = plan.rest.and_then(|change| purse.to_separate(&outpoints(&plan.coins), change)) else {
         return Ok(plan);
     };
     // If the change does not pay for one more output, it stays whole.
     Ok(Draft { kept: Some(kept.max(SMALLEST_OUTPUT)), ..draft }.with(plan.coins.clone()).unwrap_or(plan))
-}
-
-/// Replaces a plan that takes avoided coins, if other free coins can pay without many more inputs.
-fn avoid<'a>(purse: &Purse, plan: Plan<'a>, avoided: &HashSet<OutPoint>) -> Plan<'a> {
-    if plan.coins.iter().all(|coin| !avoided.contains(&coin.outpoint)) {
-        return plan;
-    }
-    let set_aside = purse.set_aside();
-    let others = purse.those(|coin| {
-        coin.cluster <= RELAYED_CLUSTER && !set_aside.contains(&coin.outpoint) && !avoided.contains(&coin.outpoint)
-    });
-    plan.draft.choose(&others).ok().filter(|other| other.coins.len() <= plan.coins.len() + EXTRA_COINS).unwrap_or(plan)
 }
 
 /// Prefers confirmed coins, then short chains of change, then long ones. The last attempt may take the reserve's coins;
@@ -328,13 +317,18 @@ pub(crate) fn not_held(purse: &Purse) -> Vec<Usable> {
 }
 
 pub(crate) fn build(inner: &mut Inner, plan: &Plan<'_>, height: u32) -> Result<Psbt, WalletError> {
+    let outputs = outputs(plan, || inner.take_own_script());
+    assemble(inner, &Vec::from_iter(plan.coins.iter().map(|coin| coin.outpoint)), outputs, height)
+}
+
+fn outputs(plan: &Plan<'_>, mut own_script: impl FnMut() -> ScriptBuf) -> Vec<TxOut> {
     let Draft { payments, kept, rest_to, .. } = plan.draft;
     let mut outputs = payments.to_vec();
     for (value, to) in [(kept, None), (plan.rest, rest_to)] {
-        let output = |value| TxOut { value, script_pubkey: to.cloned().unwrap_or_else(|| inner.take_own_script()) };
+        let output = |value| TxOut { value, script_pubkey: to.cloned().unwrap_or_else(&mut own_script) };
         outputs.extend(value.map(output));
     }
-    assemble(inner, &Vec::from_iter(plan.coins.iter().map(|coin| coin.outpoint)), outputs, height)
+    outputs
 }
 
 /// Makes a PSBT, with inputs and outputs in random order. What the outputs leave of the coins is its fee.

@@ -1,21 +1,24 @@
-//! The wallet's transactions that cannot confirm, because a block has spent one of their coins otherwise.
+//! The wallet's transactions that compete for a coin: which have lost to a block, and which pay in their place.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     iter,
+    sync::Arc,
 };
 
-use bitcoin::{ScriptBuf, Transaction, Txid};
+use bitcoin::{Script, Transaction, TxOut, Txid};
+use holdfast_model::KvKey;
 
 use crate::{transactions::graph::Graph, wallet::Wallet};
+
+/// The namespace of the transactions that have a rival which the wallet lacks, by txid.
+const CONTESTED: &str = "contested-sends";
 
 /// What became of a transaction that lost one of its coins, or whose ancestor did.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DoubleSpent {
     /// Of the transaction that took the coin.
     pub confirmations: u32,
-    /// The confirmed transaction that pays the same payees from the same coins, if there is one.
-    pub replacement: Option<Txid>,
     /// Whether it has outputs other than change.
     pub has_payees: bool,
 }
@@ -24,6 +27,59 @@ impl Wallet {
     pub fn double_spent(&self) -> HashMap<Txid, DoubleSpent> {
         self.lock().wallet.double_spent().clone()
     }
+
+    /// Returns all transactions that spend one of this one's coins, and their descendants.
+    pub fn conflicts(&self, tx: &Transaction) -> BTreeSet<Txid> {
+        conflicts(&self.lock().wallet, tx)
+    }
+
+    /// Finds the transaction that has displaced this one, and makes its payments. `drains` is the script that received
+    /// everything, if one did: its amount depends on the fee.
+    ///
+    /// The substitute must also make the payments of the displaced ancestors. Otherwise, one output could count for two
+    /// equal withdrawals to the same address.
+    pub fn substitute(&self, txid: Txid, drains: Option<&Script>) -> Option<Txid> {
+        let wallet = &self.lock().wallet;
+        let graph = wallet.tx_graph();
+        let tx = graph.get_tx(txid)?;
+        let if_displaced = |_, tx: Arc<Transaction>| wallet.get_tx(tx.compute_txid()).is_none().then_some(tx);
+        let displaced: Vec<_> = graph.walk_ancestors(tx.clone(), if_displaced).chain([tx]).collect();
+        let owed = payments(wallet, &displaced);
+        let pays_all = |rival: &Txid| {
+            let Some(rival) = wallet.get_tx(*rival).map(|known| [known.tx_node.tx]) else { return false };
+            let paid = payments(wallet, &rival);
+            let is_paid = |(output, count): (&TxOut, &usize)| match drains == Some(output.script_pubkey.as_script()) {
+                true => paid.keys().any(|other| other.script_pubkey == output.script_pubkey),
+                false => paid.get(output) >= Some(count),
+            };
+            owed.is_empty() == paid.is_empty() && owed.iter().all(is_paid)
+        };
+        let rivals: BTreeSet<Txid> =
+            displaced.iter().flat_map(|tx| graph.direct_conflicts(tx)).map(|(_, rival)| rival).collect();
+        rivals.into_iter().find(pays_all)
+    }
+
+    /// Counts a transaction's outputs other than change.
+    pub fn payee_count(&self, tx: &Transaction) -> usize {
+        let wallet = &self.lock().wallet;
+        tx.output.iter().filter(|output| !wallet.is_change(&output.script_pubkey)).count()
+    }
+
+    /// Notes that a transaction which the wallet lacks may confirm instead of this one. Its change then waits for a block.
+    pub fn mark_contested(&self, txid: Txid) {
+        self.lock().contested.insert(txid);
+        if let Err(error) = self.kv().write(CONTESTED, "", &txid.to_string(), Vec::new()) {
+            tracing::error!(%error, "the commit buffer refused the record of a contested transaction");
+        }
+    }
+}
+
+pub(crate) fn load_contested(records: &HashMap<KvKey, Vec<u8>>) -> HashSet<Txid> {
+    records.keys().filter(|key| key.primary == CONTESTED).filter_map(|key| key.key.parse().ok()).collect()
+}
+
+pub(crate) fn conflicts(wallet: &Graph, tx: &Transaction) -> BTreeSet<Txid> {
+    wallet.tx_graph().walk_conflicts(tx, |_, txid| Some(txid)).collect()
 }
 
 pub(crate) fn double_spent(wallet: &Graph) -> HashMap<Txid, DoubleSpent> {
@@ -40,19 +96,20 @@ pub(crate) fn double_spent(wallet: &Graph) -> HashMap<Txid, DoubleSpent> {
         let confirmations = tip.height() + 1 - height;
         for rival in rivals {
             for txid in iter::once(rival).chain(graph.walk_descendants(rival, |_, txid| Some(txid))) {
-                let paid = graph.get_tx(txid).map(|tx| payees(wallet, &tx)).unwrap_or_default();
-                let fresh = DoubleSpent { confirmations, replacement: None, has_payees: !paid.is_empty() };
-                let lost = all.entry(txid).or_insert(fresh);
+                let has_payees = !payments(wallet, graph.get_tx(txid).as_slice()).is_empty();
+                let lost = all.entry(txid).or_insert(DoubleSpent { confirmations, has_payees });
                 lost.confirmations = lost.confirmations.max(confirmations);
-                if txid == rival && paid == payees(wallet, &winner.tx) {
-                    lost.replacement = Some(winner.txid);
-                }
             }
         }
     }
     all
 }
 
-fn payees(wallet: &Graph, tx: &Transaction) -> BTreeSet<ScriptBuf> {
-    tx.output.iter().map(|output| output.script_pubkey.clone()).filter(|script| !wallet.is_change(script)).collect()
+/// Counts how often these transactions pay each amount to each script, without their change.
+fn payments(wallet: &Graph, transactions: &[Arc<Transaction>]) -> HashMap<TxOut, usize> {
+    let mut all = HashMap::new();
+    for output in transactions.iter().flat_map(|tx| &tx.output).filter(|it| !wallet.is_change(&it.script_pubkey)) {
+        *all.entry(output.clone()).or_default() += 1;
+    }
+    all
 }

@@ -8,12 +8,14 @@ use holdfast_model::{Deposit, DepositStanding};
 use crate::{
     coins::Coin,
     storage::records::Kv,
-    transactions::{deposits::DepositTracker, history::Listed},
+    transactions::{deposits::DepositTracker, history::Listed, unconfirmed::Unconfirmed},
     wallet::{Inner, Wallet},
 };
 
 /// The namespace of the coins that unconfirmed deposits spend, by txid. With them, the next leader notices a replacement.
 const INPUTS: &str = "deposit-inputs";
+/// How many lists of the mempool must lack a transaction. It is also missing just before its broadcast, and after its block.
+const DROPPED_AFTER: u32 = 3;
 
 impl Wallet {
     /// Whether a transaction pays to the wallet, or spends one of its coins.
@@ -66,9 +68,26 @@ impl Wallet {
         new.map(coin).collect()
     }
 
-    /// Notes which deposits the mempool still has.
+    /// Notes which deposits, and which of the wallet's transactions, the mempool still has.
     pub fn saw_mempool(&self, listed: &HashSet<Txid>) {
-        self.lock().deposits.listed(listed);
+        let mut inner = self.lock();
+        inner.deposits.listed(listed);
+        let missing = inner.wallet.view().unconfirmed.iter().filter(|txid| !listed.contains(*txid));
+        let unlisted = missing.map(|txid| (*txid, inner.unlisted.get(txid).map_or(1, |lists| lists + 1))).collect();
+        inner.unlisted = unlisted;
+    }
+
+    /// The wallet's unconfirmed transactions that the mempool lacks, parents first.
+    pub fn dropped(&self) -> Vec<Txid> {
+        let inner = self.lock();
+        if inner.unlisted.is_empty() {
+            return Vec::new();
+        }
+        let all = Unconfirmed::of(&inner.wallet).in_order();
+        all.iter()
+            .map(Transaction::compute_txid)
+            .filter(|txid| inner.unlisted.get(txid) >= Some(&DROPPED_AFTER))
+            .collect()
     }
 
     /// The sum of the deposits in the mempool that [`Wallet::balance`] does not count.

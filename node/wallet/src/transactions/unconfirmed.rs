@@ -72,9 +72,16 @@ impl<'a> Unconfirmed<'a> {
         self.cluster(txids).len()
     }
 
-    /// The total weight of the unconfirmed transactions that are connected with these.
-    pub(crate) fn cluster_weight(&self, txids: impl IntoIterator<Item = Txid>) -> Weight {
-        self.cluster(txids).iter().map(|txid| self.transactions[txid].weight()).sum()
+    /// The transactions that one replacement can merge with this one, parents first. Those that `must_stay` keep their
+    /// txid, so their ancestors stay too. The result is empty if this one stays.
+    pub(crate) fn mergeable(&self, txid: Txid, must_stay: impl Fn(Txid, &Transaction) -> bool) -> Vec<Txid> {
+        let fixed = self.cluster([txid]).into_iter().filter(|txid| must_stay(*txid, &self.transactions[txid]));
+        let fixed = self.with_ancestors(fixed);
+        let is_free = |txid: &Txid| !fixed.contains(txid);
+        let near = |txid, tx: &Transaction| parents(tx).chain(self.children(txid)).filter(is_free).collect();
+        let mut txids = Vec::from_iter(self.reach(Some(txid).filter(is_free), near));
+        txids.sort_by_cached_key(|txid| self.with_ancestors([*txid]).len());
+        txids
     }
 
     /// The unconfirmed ancestors of a transaction, parents before their children.
@@ -85,8 +92,11 @@ impl<'a> Unconfirmed<'a> {
     }
 
     fn cluster(&self, txids: impl IntoIterator<Item = Txid>) -> BTreeSet<Txid> {
-        let children = |txid| self.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied();
-        self.reach(txids, |txid, tx| parents(tx).chain(children(txid)).collect())
+        self.reach(txids, |txid, tx| parents(tx).chain(self.children(txid)).collect())
+    }
+
+    fn children(&self, txid: Txid) -> impl Iterator<Item = Txid> {
+        self.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied()
     }
 
     /// Those of `parents` and of their ancestors that pay less than `rate`. A fee that others paid counts as zero.

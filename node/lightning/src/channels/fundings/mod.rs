@@ -15,7 +15,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use bitcoin::{Amount, FeeRate, Network, OutPoint, ScriptBuf, TxOut, secp256k1::PublicKey};
+use bitcoin::{Amount, FeeRate, Network, OutPoint, Psbt, ScriptBuf, TxOut, secp256k1::PublicKey};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
@@ -150,7 +150,8 @@ impl Fundings {
         let (Source::Wallet { sat_per_kw }, Some(outputs)) = (funding.source, funding.outputs()) else {
             return self.save(locked, funding);
         };
-        let built = self.attempt(outputs, sat_per_kw, reserve, |spend| self.parts.wallet.build_spend(spend));
+        let built =
+            self.attempt(outputs, sat_per_kw, reserve, &funding.without, |spend| self.parts.wallet.build_spend(spend));
         let chosen = built.map_err(|error| error.to_string()).and_then(|psbt| {
             funding.psbt = hex::encode(psbt.serialize());
             funding.choose(&psbt.unsigned_tx, self.parts.network)
@@ -265,9 +266,26 @@ impl Fundings {
         }
     }
 
-    /// Fails as the wallet would in step 2, but takes no coins.
-    pub fn check(&self, outputs: Vec<TxOut>, chosen: Option<u32>, reserve: Reserve) -> Result<(), WalletError> {
-        self.attempt(outputs, chosen, reserve, |spend| self.parts.wallet.quote(spend).map(drop))
+    /// Builds a transaction as the wallet would in step 2, but takes no coins.
+    pub fn preview(
+        &self,
+        outputs: Vec<TxOut>,
+        chosen: Option<u32>,
+        reserve: Reserve,
+        without: &[OutPoint],
+    ) -> Result<Psbt, WalletError> {
+        self.attempt(outputs, chosen, reserve, without, |spend| self.parts.wallet.preview(spend))
+    }
+
+    /// Keeps these coins out of a funding that has just begun.
+    pub fn leave_out(&self, locked: &CommitLock<'_>, id: u128, without: Vec<OutPoint>) {
+        if let Some(funding) = self.get(id) {
+            self.save(locked, Funding { without, ..funding });
+        }
+    }
+
+    pub(super) fn bitcoind(&self) -> &Bitcoind {
+        &self.parts.bitcoind
     }
 
     /// If a funding needs the coins that hold the reserve, it divides them itself. That is as safe as a transaction of
@@ -277,11 +295,19 @@ impl Fundings {
         outputs: Vec<TxOut>,
         chosen: Option<u32>,
         reserve: Reserve,
+        without: &[OutPoint],
         build: impl Fn(&Spend) -> Result<T, WalletError>,
     ) -> Result<T, WalletError> {
         let (fees, height) = (&self.parts.fees, self.parts.wallet.best_block().height);
         let rate = |otherwise: u32| FeeRate::from_sat_per_kwu(chosen.unwrap_or(otherwise).into());
-        let spend = Spend { pays: Pays::Several(outputs), coins: vec![], feerate: rate(fees.usual()), reserve, height };
+        let spend = Spend {
+            pays: Pays::Several(outputs),
+            coins: vec![],
+            without: without.to_vec(),
+            feerate: rate(fees.usual()),
+            reserve,
+            height,
+        };
         match build(&spend) {
             Err(WalletError::ReserveUnconfirmed { .. }) if chosen.is_none_or(|rate| rate >= fees.urgent()) => {
                 let reserve = Reserve { confirmed: Amount::ZERO, ..reserve };

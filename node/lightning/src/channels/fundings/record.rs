@@ -21,6 +21,9 @@ pub struct Funding {
     pub txid: Option<Txid>,
     /// Our wallet's transaction, in hex, while its coins are promised.
     pub psbt: String,
+    /// The unconfirmed change that bitcoind would not let our wallet's transaction spend.
+    #[serde(default)]
+    pub without: Vec<bitcoin::OutPoint>,
     /// Another wallet's transaction, until it is buried. It has witnesses if we have sent it.
     pub transaction: Option<Transaction>,
     /// The chain's height when we found that transaction in a block. Absent again once it is buried.
@@ -80,6 +83,7 @@ impl Funding {
             height,
             txid: None,
             psbt,
+            without: Vec::new(),
             transaction: None,
             mined_at: None,
             confirmation,

@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 
 use super::{common::Common, peers::PeerGroup};
 use crate::{
+    calls::pending::PendingSend,
     channels::{
         Channels,
         acceptance::Acceptance,
@@ -74,7 +75,8 @@ pub fn assemble(
         open_limiter: Mutex::default(),
         metrics: metrics.clone(),
     };
-    wallet.release_all_but(&fundings.coins());
+    let pending = PendingSend::all(kv).into_iter().filter(|it| !it.is_signed).flat_map(|it| it.coins);
+    wallet.release_all_but(&pending.chain(fundings.coins()).collect());
     let channels = Arc::new(Channels {
         prices,
         calls: calls.clone(),

@@ -1,5 +1,6 @@
 //! Which coins payments and fee bumps take, and which they leave.
 
+mod chains;
 mod many_coins;
 mod taproot;
 
@@ -41,7 +42,7 @@ fn rate(sat_per_vb: u32) -> FeeRate {
 }
 
 fn spend(pays: Pays, coins: &[OutPoint], reserve: u64) -> Spend {
-    Spend { pays, coins: coins.to_vec(), feerate: rate(2), reserve: kept(reserve), height: 1 }
+    Spend { pays, coins: coins.to_vec(), without: vec![], feerate: rate(2), reserve: kept(reserve), height: 1 }
 }
 
 fn amount(sat: u64) -> Pays {
@@ -53,6 +54,7 @@ fn sent(wallet: &Wallet, psbt: &Psbt) -> Transaction {
     let mut tx = psbt.unsigned_tx.clone();
     tx.input.iter_mut().for_each(|input| input.witness = Witness::from_slice(&[&[0; 71][..], &[0; 33]]));
     wallet.saw_unconfirmed(&tx);
+    wallet.release_coins(&wallet.promised_to(&tx));
     tx
 }
 
@@ -80,23 +82,30 @@ fn chosen_coins_and_no_others_are_spent() {
 }
 
 #[test]
-fn an_avoided_coin_pays_only_if_it_is_named_or_needed() {
-    let (wallet, coins) = funded(&[COIN; 2]);
-    let taken = |sat, named: &[OutPoint]| {
-        let psbt = wallet.build_spend(&spend(amount(sat), named, 0)).unwrap();
-        wallet.release(&psbt.unsigned_tx);
-        Vec::from_iter(spent(&psbt.unsigned_tx))
-    };
-    for (avoided, other) in [(coins[0], coins[1]), (coins[1], coins[0])] {
-        wallet.avoid_coins("unsent".into(), vec![avoided]);
-        assert_eq!(taken(10_000, &[]), [other]);
-        assert_eq!(taken(10_000, &[avoided]), [avoided]);
-        assert_eq!(taken(COIN, &[]).len(), 2);
-    }
-    let both = crate::Consolidation { least: 2, most: 2, spared: 0, feerate: rate(2) };
-    assert!(wallet.build_consolidation(both, kept(0)).unwrap().is_none());
-    wallet.avoid_coins("unsent".into(), vec![]);
-    assert!(wallet.build_consolidation(both, kept(0)).unwrap().is_some());
+fn a_claim_takes_a_promised_coin_only_while_it_is_offered() {
+    let (wallet, coins) = funded(&[COIN]);
+    let claim = || wallet.reserve_for(lightning::chain::ClaimId([1; 32]), &[OutPoint::null()].into(), &coins);
+    let psbt = wallet.build_spend(&spend(amount(10_000), &[], 0)).unwrap();
+    assert_eq!(wallet.promised_to(&psbt.unsigned_tx), coins);
+    wallet.offer_to_claims(&coins);
+    assert!(send(&wallet, 10_000, 0).is_err());
+    assert!(wallet.renew_promise(&coins) && !claim());
+    wallet.offer_to_claims(&coins);
+    assert_eq!(wallet.claim_coins().len(), 1);
+    assert!(claim() && !wallet.renew_promise(&coins));
+}
+
+#[test]
+fn the_change_of_a_contested_transaction_waits_for_a_block_even_after_a_takeover() {
+    let kv = Arc::new(Memory::default());
+    let wallet = open(&kv);
+    mine(&wallet, vec![pay(wallet.new_address().script_pubkey(), COIN, 1)]);
+    let rebuilt = send(&wallet, 10_000, 0).unwrap();
+    wallet.mark_contested(rebuilt.compute_txid());
+    let next = open(&kv);
+    assert!(next.awaits_enough(&send(&next, 10_000, 0).unwrap_err()));
+    mine(&next, vec![rebuilt]);
+    send(&next, 10_000, 0).unwrap();
 }
 
 #[test]
@@ -104,7 +113,7 @@ fn a_repeat_keeps_its_coin_and_adds_another_for_a_higher_fee() {
     let (wallet, coins) = funded(&[COIN, 2 * COIN]);
     for (sat_per_vb, count) in [(2, 1), (50, 2)] {
         let repeat = Spend { feerate: rate(sat_per_vb), ..spend(amount(COIN - 300), &[], 0) };
-        let psbt = wallet.build_spend_again(&repeat, &coins[..1]).unwrap();
+        let psbt = wallet.build_spend_with(&repeat, coins[0]).unwrap();
         wallet.release(&psbt.unsigned_tx);
         let taken = spent(&psbt.unsigned_tx);
         assert!(taken.contains(&coins[0]) && taken.len() == count, "{taken:?}");
@@ -197,7 +206,6 @@ fn nothing_is_built_on_a_transaction_that_another_may_replace() {
     // A miner may still take the original of a replacement.
     let original = send(&wallet, 10_000, 0).unwrap();
     let bump = wallet.build_bump(original.compute_txid(), rate(10), Reserve::default(), true, None).unwrap();
-    wallet.replaced(original.compute_txid());
     sent(&wallet, bump.psbt());
     assert!(matches!(send(&wallet, 10_000, 0), Err(WalletError::Build(_))));
     mine(&wallet, vec![original, sweep]);
@@ -210,7 +218,6 @@ fn a_spend_that_lost_its_coin_is_told_from_one_that_was_replaced() {
     let from = |coin| sent(&wallet, &wallet.build_spend(&spend(amount(10_000), &[coin], 0)).unwrap());
     let (robbed, original) = (from(coins[0]), from(coins[1]));
     let bump = wallet.build_bump(original.compute_txid(), rate(10), Reserve::default(), true, None).unwrap();
-    wallet.replaced(original.compute_txid());
     let bump = sent(&wallet, bump.psbt());
     // Earlier releases spent the change of a replacement. This pays the same payee as the original does.
     let mut child = pay(stranger(), 10_000, 5);
@@ -226,16 +233,17 @@ fn a_spend_that_lost_its_coin_is_told_from_one_that_was_replaced() {
     mine(&wallet, vec![original.clone()]);
     let lost = wallet.double_spent();
     let of = |tx: &Transaction| lost.get(&tx.compute_txid()).copied();
-    let failed = |confirmations| Some(DoubleSpent { confirmations, replacement: None, has_payees: true });
+    let failed = |confirmations| Some(DoubleSpent { confirmations, has_payees: true });
     assert_eq!([of(&robbed), of(&child), of(&original)], [failed(2), failed(1), None]);
-    assert_eq!(of(&bump).unwrap().replacement, Some(original.compute_txid()));
+    let substitutes = [&robbed, &child, &bump].map(|tx| wallet.substitute(tx.compute_txid(), None));
+    assert_eq!(substitutes, [None, None, Some(original.compute_txid())]);
     assert_eq!((wallet.unconfirmed().len(), wallet.balance().pending_sat), (0, 0));
 }
 
 #[test]
 fn a_checked_payment_takes_no_coins_and_no_addresses() {
     let (wallet, _) = funded(&[COIN]);
-    let check = |sat, reserve| wallet.quote(&spend(amount(sat), &[], reserve));
+    let check = |sat, reserve| wallet.preview(&spend(amount(sat), &[], reserve));
     for _ in 0..3 {
         check(COIN / 2, 0).unwrap();
     }

@@ -120,7 +120,7 @@ proptest! {
                     let to = if pick % 4 == 0 { Default::default() } else { leader.own_script() };
                     let rival = Transaction { input: original.input.clone(), ..pay(to, 400, salt) };
                     if pick % 2 == 0 {
-                        leader.replaced(original.compute_txid());
+                        leader.forget(original.compute_txid());
                     }
                     if step == 9 {
                         leader.saw_unconfirmed(&rival);

@@ -57,7 +57,6 @@ fn a_payment_waits_for_the_change_of_a_replacement_only_if_other_coins_cost_much
         let wallet = crowded(&Arc::default(), [small; 60].into_iter().chain([LARGE]));
         let original = send(&wallet, 100 * COIN, 0).unwrap().compute_txid();
         let bump = wallet.build_bump(original, rate(10), Reserve::default(), true, None).unwrap();
-        wallet.replaced(original);
         let bump = sent(&wallet, bump.psbt());
         match send(&wallet, small * 19 / 2, 0) {
             Err(WalletError::Wasteful { coins: 11, .. }) if waits => {}
@@ -74,7 +73,6 @@ fn the_change_of_a_replacement_is_worth_waiting_for_but_a_deposit_is_not() {
     let (wallet, _) = funded(&[COIN]);
     let original = send(&wallet, 10_000, 0).unwrap().compute_txid();
     let bump = wallet.build_bump(original, rate(10), Reserve::default(), true, None).unwrap();
-    wallet.replaced(original);
     let bump = sent(&wallet, bump.psbt());
     wallet.saw_unconfirmed(&pay(wallet.new_address().script_pubkey(), LARGE, 9));
     assert!(wallet.awaits_enough(&send(&wallet, 10_000, 0).unwrap_err()));
@@ -100,52 +98,15 @@ fn the_coin_of_a_claim_is_worth_waiting_for() {
 }
 
 #[test]
-fn a_chain_is_listed_only_if_all_its_transactions_pay_the_floor() {
-    let (wallet, _) = funded(&[LARGE]);
-    let [first, second, cheap, last] = [9, 9, 2, 9].map(|sat_per_vb| {
-        let spend = Spend { feerate: rate(sat_per_vb), ..spend(amount(1000), &[], 0) };
-        sent(&wallet, &wallet.build_spend(&spend).unwrap())
-    });
-    let listed = [&first, &second, &cheap, &last].map(|tx| wallet.ancestors_paying(tx, rate(5)));
-    assert_eq!(listed, [Some(vec![]), Some(vec![first.clone()]), None, None]);
-    assert_eq!(wallet.ancestors_paying(&last, rate(1)), Some(vec![first, second, cheap]));
-}
-
-#[test]
-fn two_large_batches_overfill_a_cluster() {
-    let (wallet, _) = funded(&[LARGE]);
-    let payouts = vec![TxOut { script_pubkey: stranger(), value: Amount::from_sat(1000) }; 2000];
-    for overfills in [false, true] {
-        let psbt = wallet.build_spend(&spend(Pays::Several(payouts.clone()), &[], 0)).unwrap();
-        assert_eq!(wallet.overfills_cluster(&psbt.unsigned_tx, 25), overfills);
-        sent(&wallet, &psbt);
-    }
-}
-
-#[test]
-fn a_chain_of_change_overfills_a_cluster_until_it_confirms() {
-    let (wallet, _) = funded(&[LARGE]);
-    let next = || wallet.build_spend(&spend(amount(1000), &[], 0)).unwrap();
-    let mut chain = Vec::new();
-    for length in 0..=25 {
-        let psbt = next();
-        assert_eq!(wallet.overfills_cluster(&psbt.unsigned_tx, 25), length == 25);
-        chain.push(sent(&wallet, &psbt));
-    }
-    mine(&wallet, chain);
-    assert!(!wallet.overfills_cluster(&next().unsigned_tx, 25));
-}
-
-#[test]
 fn a_bump_never_gives_the_whole_of_a_payment_to_miners() {
     let (wallet, _) = funded(&[COIN + 2000]);
     let reserve = Reserve { confirmed: Amount::ZERO, ..kept(COIN) };
     let all = wallet.build_spend(&Spend { reserve, ..spend(Pays::Everything(stranger()), &[], 0) }).unwrap();
     let txid = sent(&wallet, &all).compute_txid();
     let bump = |sat_per_vb| wallet.build_bump(txid, rate(sat_per_vb), reserve, true, Some(&stranger()));
-    assert_eq!(paid(bump(10).unwrap().psbt()), 590);
     assert!(matches!(bump(15), Err(WalletError::Build(CreateTxError::CoinSelection(_)))));
     assert!(matches!(bump(2), Err(WalletError::Build(CreateTxError::FeeRateTooLow { .. }))));
+    assert_eq!(paid(bump(10).unwrap().psbt()), 590);
 }
 
 #[test]
