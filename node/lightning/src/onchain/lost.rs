@@ -92,16 +92,17 @@ impl Onchain {
         outcome: &OrderOutcome,
     ) -> Result<Option<v1::SendCoinsResponse>, Error> {
         let (payees, _) = self.parse_send(request)?;
-        let txid = Txid::from_slice(&outcome.txid).ok().and_then(|txid| self.paying(txid).ok());
-        let known = txid.filter(|txid| self.wallet.knows(*txid));
-        let Some((tx, fee)) = known.and_then(|txid| self.wallet.sent(txid)) else { return Ok(None) };
-        let pays_all = match payees.pays() {
-            Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
-            _ => payees.paid_sat(&tx) > 0,
+        let pays_all = |txid: &Txid| {
+            self.wallet.sent(*txid).is_some_and(|(tx, _)| match payees.pays() {
+                Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
+                _ => payees.paid_sat(&tx) > 0,
+            })
         };
-        if !pays_all {
-            return Ok(None);
-        }
+        // The signers name the last version that they have signed, and an earlier one may have prevailed.
+        let earlier = coin(outcome).map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
+        let versions = Txid::from_slice(&outcome.txid).into_iter().chain(earlier).filter(pays_all);
+        let known = versions.filter_map(|txid| self.paying(txid).ok()).find(|txid| self.wallet.knows(*txid));
+        let Some((tx, fee)) = known.and_then(|txid| self.wallet.sent(txid)) else { return Ok(None) };
         // The wallet could not tell it from a funding. A merge stays irreplaceable, because its originals may be lost.
         if !self.is_send(tx.compute_txid()) && self.wallet.payee_count(&tx) == payees.scripts().count() {
             self.record_send(tx.compute_txid(), payees.drains().as_deref(), &[]);
