@@ -7,7 +7,7 @@ use super::{Blocks, Rule, RulesConfig, TOPICS, chain::MOST_BLOCKS, ledger::cost:
 /// `HOLDFAST_WRITE_DOCS=1` writes the page.
 #[test]
 fn the_page_of_all_rules_is_current() {
-    let mut page = format!(
+    let mut page = String::from(
         "\
 # The signer's rules
 
@@ -20,7 +20,7 @@ allowance** is one budget for several rules: they refuse only what costs more th
 of the bound. [You can change it](../how-to/limits.md). Some rules differ on [older nodes](older-nodes.md).
 
 *Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*
-"
+",
     );
     for (topic, rules) in TOPICS {
         page += &format!("\n## {topic}\n\n| rule | refuses | limit |\n|---|---|---|\n");

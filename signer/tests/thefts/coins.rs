@@ -102,7 +102,8 @@ fn swept_sat(is_hidden: bool, ours: &[u64], his: usize) -> u64 {
     assert!(client.send(&moving).unwrap() == Sent::Accepted);
     node.lock().unwrap().mine_mempool();
     for stray in Strays::search(keys, &client).unwrap().coins {
-        let outcome = stray.sweep(keys, &client, &home, FeeRate::from_sat_per_vb_u32(100)).unwrap();
+        let outcome =
+            stray.sweep(keys, &Default::default(), &client, &home, FeeRate::from_sat_per_vb_u32(100)).unwrap();
         assert!(matches!(outcome, Outcome::Published(_)), "{outcome}");
         node.lock().unwrap().mine_mempool();
     }
