@@ -64,6 +64,7 @@ impl Onchain {
                  wallet's: the node chooses its fee"
             )));
         }
+        block_in_place(|| self.calls.queue().with_state(|_| self.adopt_replacement(txid)));
         let (coins, details) = match request.chain && self.is_send(txid) {
             true => self.build_merge(txid, feerate).await?,
             false => self.build_bump(txid, feerate)?,

@@ -94,7 +94,30 @@ impl Onchain {
 
     /// The unconfirmed withdrawals that the mempool lacks, parents first.
     pub(crate) fn dropped_sends(&self) -> Vec<Txid> {
-        self.wallet.dropped().into_iter().filter(|txid| self.is_send(*txid)).collect()
+        let is_ours = |txid: &Txid| self.is_send(*txid) || self.unrecorded_originals(*txid).is_some();
+        self.wallet.dropped().into_iter().filter(is_ours).collect()
+    }
+
+    /// Restores the records of a replacement that the database has lost, and that the wallet has found in the mempool.
+    pub(super) fn adopt_replacement(&self, txid: Txid) {
+        if let Some(originals) = self.unrecorded_originals(txid) {
+            let drains = if let [only] = originals[..] { self.drains(only) } else { None };
+            self.record_send(txid, drains.as_deref(), &originals);
+        }
+    }
+
+    /// Returns the withdrawals that such a replacement has replaced, unless some of those are lost too.
+    fn unrecorded_originals(&self, txid: Txid) -> Option<Vec<Txid>> {
+        if self.is_send(txid) {
+            return None;
+        }
+        let tx = self.wallet.transaction(txid)?;
+        let is_original =
+            |old: &Txid| self.is_send(*old) && versions(&self.kv, *old).count() == 1 && self.paying(*old) == Ok(txid);
+        let originals: Vec<Txid> = self.wallet.conflicts(&tx).into_iter().filter(is_original).collect();
+        let sent = originals.iter().filter_map(|old| self.wallet.sent(*old));
+        let payees: usize = sent.map(|(old, _)| self.wallet.payee_count(&old)).sum();
+        (payees > 0 && payees == self.wallet.payee_count(&tx)).then_some(originals)
     }
 
     /// The transaction from which plain bumps have led to this one.

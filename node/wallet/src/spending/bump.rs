@@ -252,7 +252,10 @@ fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psb
     let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
     let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && !inner.is_taken(coin.outpoint));
     let Some(own) = own.max_by_key(|coin| coin.txout.value).cloned() else {
-        return Err(refuse("cannot be replaced safely, and has no output of the wallet that could pay a fee"));
+        return Err(refuse(
+            "cannot be replaced safely, and has no output of the wallet that could pay a fee: if a withdrawal spends its \
+             change, bump that one with --chain",
+        ));
     };
     let shortfall = Unconfirmed::of(&inner.wallet).below([txid], feerate).shortfall(feerate);
     if shortfall == Amount::ZERO {
