@@ -384,7 +384,10 @@ impl Game {
             }
             Move::OrderChannel(index) => {
                 world.order_channel(COINS[index] - FUNDING_FEE_SAT)?;
-                self.ordered_channels += 1;
+                // The thief may have a capped operator's key, so such an order must not raise the worst day.
+                if self.setup.cap_sat.is_none() || self.setup.places.is_none() {
+                    self.ordered_channels += 1;
+                }
             }
             Move::Ask(route, incoming, expiry) => {
                 let exists = route.iter().all(|of| *of < world.channels.len());
