@@ -151,8 +151,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
-    let scene =
-        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
     let alice = scene.alice();
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     let gateway = set_up(&scene).await?;
@@ -270,8 +269,7 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() -> Result<()> {
-    let scene =
-        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
     let alice = scene.alice();
     scene.fund_all(4, Amount::from_sat(5_000_000)).await?;
     let gateway = set_up(&scene).await?;
@@ -339,8 +337,7 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_reserve() -> Result<()> {
-    let scene =
-        Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false).bounded()).await?;
+    let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     let gateway = set_up(&scene).await?;
     let payee = scene.alice().new_address().await?;
@@ -379,7 +376,7 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ceiling_spares_the_coins_of_a_waiting_withdrawal() -> Result<()> {
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false).bounded();
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false);
     let scene = Scene::start(builder.node_tables("[wallet]\nceiling_sat = 10000000\n")).await?;
     scene.fund_all(1, Amount::from_sat(8_000_000)).await?;
     let cold = Xpub::from_priv(&Secp256k1::new(), &Xpriv::new_master(Network::Regtest, &[7; 32])?);

@@ -203,14 +203,6 @@ impl Builder {
         self.settings(&format!("node.operators.roles.{GATEWAY} = 'admin'"))
     }
 
-    pub fn protected(self) -> Self {
-        self.receipts()
-    }
-
-    pub fn bounded(self) -> Self {
-        self
-    }
-
     /// Calls `progress` with a description of each step.
     pub fn progress(mut self, progress: fn(&str)) -> Self {
         self.progress = progress;
