@@ -80,6 +80,8 @@ fn run(open_shell: &str, steps: &[Step<'_>]) -> Result<String> {
 
 /// Compares the words up to the first that differs in each run: an abridged id, or a time.
 fn matches(line: &str, shown: &str) -> bool {
+    // `holdfast` groups the digits of most amounts only on a terminal.
+    let [line, shown] = [line, shown].map(|text| text.replace('_', ""));
     let mut words = line.split_whitespace();
     let mut fixed = shown.split_whitespace().take_while(|word| !word.ends_with(['…', 'Z']));
     fixed.all(|word| words.next() == Some(word))
