@@ -464,6 +464,7 @@ Resources:
         - {CidrIp: 0.0.0.0/0, IpProtocol: tcp, FromPort: 80, ToPort: 80}
         - {CidrIp: 0.0.0.0/0, IpProtocol: tcp, FromPort: 443, ToPort: 443}
         - {CidrIp: 0.0.0.0/0, IpProtocol: tcp, FromPort: 5432, ToPort: 5432}
+        - {CidrIp: 0.0.0.0/0, IpProtocol: tcp, FromPort: 9912, ToPort: 9912}
         - !If
           - HasWatchtower
           - {DestinationSecurityGroupId: !Ref WatchtowerSecurityGroup,
@@ -493,6 +494,11 @@ Resources:
     Type: AWS::EC2::SecurityGroupIngress
     Properties: {GroupId: !Ref GuardDatabaseFirewall, SourceSecurityGroupId: !Ref SignerFirewall,
                  IpProtocol: tcp, FromPort: 5432, ToPort: 5432}
+  # A new signer reads the versions of the running ones.
+  SignersToSigners:
+    Type: AWS::EC2::SecurityGroupIngress
+    Properties: {GroupId: !Ref SignerFirewall, SourceSecurityGroupId: !Ref SignerFirewall,
+                 IpProtocol: tcp, FromPort: 9912, ToPort: 9912}
   ReplicasToNodeDatabase:
     Type: AWS::EC2::SecurityGroupIngress
     Properties: {GroupId: !Ref NodeDatabaseFirewall, SourceSecurityGroupId: !Ref ReplicaFirewall,
@@ -557,7 +563,7 @@ Resources:
               NodeHost: {"Fn::GetAtt": [NodeDatabase, Endpoint.Address]}
   Signer1:
     Type: AWS::EC2::Instance
-    DependsOn: [BootPolicy, SignerPolicy, SeedBucketPolicy, SignersToGuard]
+    DependsOn: [BootPolicy, SignerPolicy, SeedBucketPolicy, SignersToGuard, SignersToSigners]
     CreationPolicy: {ResourceSignal: {Timeout: PT20M}}
     Properties:
       LaunchTemplate: {LaunchTemplateId: !Ref Signer1Template, Version: !GetAtt Signer1Template.LatestVersionNumber}
@@ -627,6 +633,15 @@ Resources:
       Subnets: !Ref PrivateSubnets
       SecurityGroups: [!Ref ReplicaBalancerFirewall]
       LoadBalancerAttributes: [{Key: load_balancing.cross_zone.enabled, Value: "true"}]
+  # `holdfast init` gives this name to operators, gateways and the monitor before the balancer exists.
+  ReplicasName:
+    Type: AWS::Route53::RecordSet
+    Properties:
+      HostedZoneId: !Ref Zone
+      Name: !Sub "replicas.${AWS::StackName}.holdfast.internal"
+      Type: CNAME
+      TTL: "60"
+      ResourceRecords: [!GetAtt ReplicaBalancer.DNSName]
   ApiTargets:
     Type: AWS::ElasticLoadBalancingV2::TargetGroup
     Properties:
@@ -811,7 +826,7 @@ Resources:
 
 Outputs:
   Endpoint:
-    Description: The value of `endpoints` in cli.toml
+    Description: Where operators and gateways connect
     Value: !Sub "${ReplicaBalancer.DNSName}:9736"
   PeerAddress:
     Description: Where peers connect

@@ -10,12 +10,15 @@ usage: upload.sh STACK BUCKET FOLDER
 
   STACK    the name that the stack has, or will have
   BUCKET   an S3 bucket of yours
-  FOLDER   holdfast_*.deb, holdfast-node_*.deb, holdfast-signer_*.deb, holdfast-front_*.deb
-           ca.pem, and NAME.pem with NAME.key for two signer-*, one replica-* and one front-*
-           rds-ca.pem, bitcoind.password
-           watchtower.login, with USER:PASSWORD of the signers' bitcoind; only an existing node runs without it
-           optional: signer.toml, node.toml and front.toml, with settings to add
+  FOLDER   holdfast-setup/aws. `holdfast init` writes these files there:
+             ca.pem, and NAME.pem with NAME.key for two signer-*, one replica-* and one front-*
+             signer.toml, node.toml and front.toml, which an existing stack may lack
+           You add these:
+             holdfast_*.deb, holdfast-node_*.deb, holdfast-signer_*.deb, holdfast-front_*.deb
+             rds-ca.pem, bitcoind.password
+             watchtower.login, with USER:PASSWORD of the signers' bitcoind; only an existing node runs without it
 
+It first lets the programs in the packages parse their settings, so run it on a machine that can run them.
 It uploads no other file. The AWS CLI's own settings choose the account and the region.
 END
 }
@@ -36,6 +39,31 @@ identity() {
   [ -s "${2%.key}.pem" ] || die 66 "${2%.key}.pem is missing: put it beside its key"
   awk 1 "${2%.key}.pem" "$2" >"$work/secrets/$1"
 }
+
+# parse PROGRAM: starts the packaged program with the settings that an instance would have, but without any file that
+# they name. If it gets as far as missing one of those, it has accepted the settings. That works with every release.
+parse() (
+  local program=$work/unpacked/usr/bin/holdfast-$1 said first=''
+  cd "$work/files"
+  if ! { dpkg-deb --extract "holdfast-$1"_*.deb ../unpacked && "$program" --version >/dev/null; }; then
+    echo "warning: this machine cannot run the packaged holdfast-$1, so $1.toml is unchecked: use Debian on the instances' architecture" >&2
+    return
+  fi
+  # shellcheck source-path=SCRIPTDIR source=boot/settings.sh
+  . ./settings.sh
+  local STACK=$stack AWS_REGION=eu-central-1 SEALING_KEY=arn:aws:kms:eu-central-1:111122223333:key/1234abcd-12ab-34cd-56ef-1234567890ab
+  local NODE_HOST=node.invalid GUARD_HOST=guard.invalid REPLICA_BALANCER=replicas.invalid
+  local BITCOIND=chain.invalid:8332 BITCOIND_USER=holdfast WATCHTOWER_HOST='' WATCHTOWER_PORT=8332
+  [ ! -e ../secrets/watchtower ] || WATCHTOWER_HOST=tower.invalid
+  # Only the stack knows its network, which decides whether a bitcoin address in the settings is valid.
+  for NETWORK in bitcoin signet regtest; do
+    "$1_settings" 203.0.113.1 >"../$1.toml"
+    said=$(env --ignore-environment "$program" run --config "$work/$1.toml" 2>&1) || true
+    [[ $said != *"$work/tls."* && $said != *"$work/postgres.password"* ]] || return 0
+    first=${first:-$said}
+  done
+  die 78 "nothing was uploaded, because holdfast-$1 refuses $folder/$1.toml with the stack's own keys around it: ${first#*"$work/$1.toml: "}"
+)
 
 case ${1:-} in -h | --help) usage; exit ;; esac
 [ $# -eq 3 ] || { usage >&2; exit 64; }
@@ -76,6 +104,12 @@ if [ -e "$folder/watchtower.login" ]; then
   printf %s "$login" >"$work/secrets/watchtower"
 else
   echo "warning: $folder has no watchtower.login: a new node needs a watchtower, and so does a loss bound" >&2
+fi
+
+for name in signer node front; do parse "$name"; done
+if ! grep -q '^# Written by .holdfast init' "$work/files/signer.toml" &&
+  [[ $(aws secretsmanager describe-secret --secret-id "$stack/signer-1" 2>&1) == *ResourceNotFoundException* ]]; then
+  die 78 "$stack is a new stack, and needs a loss bound and roles: let 'holdfast init' write its folder, as in docs/how-to/aws.md"
 fi
 
 # The same files give the same checksum, which replaces no instance.

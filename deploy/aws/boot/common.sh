@@ -4,6 +4,9 @@
 
 export AWS_DEFAULT_REGION=$AWS_REGION AWS_RETRY_MODE=standard AWS_MAX_ATTEMPTS=8 DEBIAN_FRONTEND=noninteractive
 
+# shellcheck source-path=SCRIPTDIR source=settings.sh
+. ./settings.sh
+
 fail() {
   echo "error: $*" >&2
   exit 1
@@ -47,7 +50,7 @@ database_password() {
   secret "$1" | private "$2"
   apt-get -o DPkg::Lock::Timeout=300 update -qq
   apt_install postgresql-client
-  install -D -t /usr/local/lib/holdfast common.sh password.sh
+  install -D -t /usr/local/lib/holdfast common.sh settings.sh password.sh
   cat >/etc/systemd/system/holdfast-password.service <<END
 [Service]
 Type=oneshot
@@ -70,16 +73,6 @@ sql() (
   export PGPASSFILE PGSSLMODE=verify-full PGSSLROOTCERT=/etc/holdfast/rds-ca.pem
   setsid --wait psql --quiet --no-password --set ON_ERROR_STOP=1 "${@:2}"
 )
-
-# configure FILE KEYS: writes the top-level KEYS, the operator's own FILE, and then the tables on standard input.
-configure() {
-  {
-    printf '%s\n\n' "$2"
-    cat "$1"
-    printf '\n[tls]\ncertificate = "tls.pem"\nkey = "tls.key"\nca = "ca.pem"\n\n'
-    cat
-  } >"/etc/holdfast/$1"
-}
 
 # start PORT: starts the service, and waits until /readyz on that port answers 200. Then waits until the load
 # balancer uses this instance, because an update ends an old one as soon as it has the signal.

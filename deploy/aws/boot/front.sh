@@ -6,11 +6,5 @@ set -euo pipefail
 
 begin FrontGroup holdfast-front
 certificate front
-configure front.toml 'instance = "%H"' <<END
-[replicas]
-endpoints = ["$REPLICA_BALANCER:9738"]
-
-[health]
-listen = "0.0.0.0:9739"
-END
+front_settings >/etc/holdfast/front.toml
 start 9739

@@ -10,31 +10,25 @@ readonly SEALED=/var/lib/holdfast-signer/seed.sealed
 
 signer() { runuser -u holdfast-signer -- holdfast-signer "$@"; }
 
+# A newer signer may store records in the guard that an older one refuses. If the update then failed, CloudFormation
+# would return to the old instances, and none of them could sign. So they must run this version before we touch the guard.
+# A signer that does not answer is no reason to stop, because an update is the way to replace it.
+refuse_older_signers() {
+  local ours theirs host
+  ours=$(holdfast-signer --version | cut -d ' ' -f 2)
+  for host in signer-{1,2}."$STACK".holdfast.internal; do
+    theirs=$(curl --fail --silent --max-time 5 --retry 3 --retry-connrefused --header 'Host: localhost' "http://$host:9912/metrics" |
+      sed -n 's/^holdfast_signer_build_info{version="\([^"]*\)".*/\1/p') || continue
+    dpkg --compare-versions "${theirs//-/\~}" ge "${ours//-/\~}" ||
+      fail "$host runs $theirs, which may refuse the guard of $ours after a rollback:" \
+        "install the new holdfast-signer package on both running signers, and update the stack again"
+  done
+}
+
 begin "Signer$1" holdfast-signer
 certificate "signer-$1"
 database_password "$GUARD_SECRET" /etc/holdfast/guard-password "$GUARD_HOST" holdfast_guard holdfast_signer
-configure signer.toml "network = \"$NETWORK\"
-data_dir = \"/var/lib/holdfast-signer\"
-listen = \"0.0.0.0:9911\"
-health_listen = \"0.0.0.0:9912\"" <<END
-[custody]
-backend = "aws-kms"
-
-[custody.aws-kms]
-key = "$SEALING_KEY"
-region = "$AWS_REGION"
-
-[guard]
-backend = "postgres"
-
-[guard.postgres]
-host = "$GUARD_HOST"
-database = "holdfast_guard"
-user = "holdfast_signer"
-password_file = "guard-password"
-ca_file = "rds-ca.pem"
-copies = "managed"
-END
+signer_settings >/etc/holdfast/signer.toml
 configure_watchtower
 install -D -m 0644 /usr/share/holdfast/examples/holdfast-signer.service.d/aws.conf \
   /etc/systemd/system/holdfast-signer.service.d/aws.conf
@@ -45,6 +39,8 @@ install -d -m 0700 -o holdfast-signer -g holdfast-signer /var/lib/holdfast-signe
 seeds=$(aws s3api list-object-versions --bucket "$SEED_BUCKET" --output json \
   --query 'length([Versions, DeleteMarkers][])')
 if [ "$seeds" != 0 ]; then
+  # Each update begins with signer 1. In a new stack, signer 2 would make DNS remember that its own name is missing.
+  [ "$1" != 1 ] || refuse_older_signers
   aws s3 cp "s3://$SEED_BUCKET/seed.sealed" - | private "$SEALED" ||
     fail "cannot read s3://$SEED_BUCKET/seed.sealed: restore its earlier version, or copy it there from a signer"
   signer join
@@ -61,6 +57,6 @@ start 9912
 
 if ! await_watchtower 9912; then
   [ "$seeds" != 0 ] || unready "cannot act as a watchtower"
-  # A running node needs this signer anyway, and a rollback might return to signers that can no longer read the guard.
+  # A running node needs this signer anyway.
   echo "warning: the watchtower cannot act, so a loss bound may not hold: 'holdfast doctor' says why" >&2
 fi

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The watchtower's part of signer.sh. An older template sets no WATCHTOWER_HOST, and an older stack may leave it empty.
 
-# configure_watchtower: adds the signer's own bitcoind to signer.toml.
+# configure_watchtower: fetches the login at the signer's own bitcoind.
 configure_watchtower() {
   if [ -z "${WATCHTOWER_HOST:-}" ]; then
     echo "warning: this signer is no watchtower, so a loss bound does not hold: set the parameter WatchtowerHost" >&2
@@ -10,12 +10,6 @@ configure_watchtower() {
   # Not a systemd credential, because commands such as `reserve withdraw` need the login too.
   secret "$STACK/watchtower" | private /etc/holdfast/watchtower.login ||
     fail "cannot read the secret $STACK/watchtower: put watchtower.login into the folder, and run upload.sh"
-  cat >>/etc/holdfast/signer.toml <<END
-
-[bitcoind]
-url = "$WATCHTOWER_HOST:${WATCHTOWER_PORT:?}"
-login_file = "watchtower.login"
-END
 }
 
 # await_watchtower PORT: waits until the watchtower, if there is one, has finished a round with all rights at bitcoind.
