@@ -43,7 +43,7 @@
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some
-#   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the chart upgrades FROM=commit
+#   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit
 #   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=dhcp or firmware runs a part
 #   make layout-test  follow high-availability.md with a container for each machine, and lose each; as root
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
@@ -263,11 +263,13 @@ layout-test: bitcoind build
 year-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && deploy/release/test-packages.sh $(BUILT)/debug "$$old" "$$($(OLD_SOURCES))"
 
+WITH_OLD_RELEASE = $(if $(FROM),old=$$($(OLD_PROGRAMS)) && OLD_PROGRAMS=$$old OLD_SOURCES=$$($(OLD_SOURCES)))
+
 helm-test: bitcoind build
-	$(if $(FROM),old=$$($(OLD_PROGRAMS)) && OLD_PROGRAMS=$$old OLD_SOURCES=$$($(OLD_SOURCES))) deploy/helm/check/run.sh $(BUILT)/debug
+	$(WITH_OLD_RELEASE) deploy/helm/check/run.sh $(BUILT)/debug
 
 aws-test: bitcoind moto build
-	deploy/aws/check.sh $(BUILT)/debug
+	$(WITH_OLD_RELEASE) deploy/aws/check.sh $(BUILT)/debug
 
 .PHONY: sealed-image sealed-test
 SEALED := $(BUILT)/sealed

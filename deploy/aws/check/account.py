@@ -3,8 +3,12 @@
 # mypy: disable-error-code="import-untyped,import-not-found"
 import base64
 import json
+import re
 import shutil
 import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -17,49 +21,83 @@ from cloud import (
     Cloud,
     physical,
     resources,
+    set_template,
     stack,
 )
-from machines import Machine, Network, run
+from machines import Machine, Network, Result, run
+from page import STAND_INS, Page
 
 AWS, BITCOIND, OPERATOR = "10.0.0.2", "10.0.0.3", "10.0.0.4"
 WATCHTOWER, WATCHTOWER_PORT = "10.0.0.9", 18443
 DATABASES = {"NodeDatabase": "10.0.0.5", "GuardDatabase": "10.0.0.6"}
 BALANCERS = {"ReplicaBalancer": "10.0.0.7", "PeerBalancer": "10.0.0.8"}
 INSTANCES = {
-    "Signer1": ["10.0.1.1", "10.0.1.2", "10.0.1.3"],
+    "Signer1": ["10.0.1.1", "10.0.1.2", "10.0.1.3", "10.0.1.4"],
     "Signer2": ["10.0.2.1", "10.0.2.2", "10.0.2.3"],
-    "ReplicaGroup": ["10.0.3.1", "10.0.3.2"],
+    "ReplicaGroup": ["10.0.3.1", "10.0.3.2", "10.0.3.3"],
     "FrontGroup": ["10.0.4.1"],
 }
 PASSWORD, WATCHTOWER_PASSWORD = "only-for-regtest", "only-for-the-signers"
+SOURCES = Path(__file__).resolve().parents[3]
+# The doctor's findings that say that a protection is missing.
+MISSING = {
+    *("loss-unbounded", "channels-unlimited", "repayments-unlimited", "operator-roles", "gateway-uncapped"),
+    *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement"),
+}
+STARTED = time.monotonic()
+
+
+def passed(what: str) -> None:
+    print(f"{time.monotonic() - STARTED:4.0f} s  ok: {what}")
+
+
+def node_id(signer: Machine) -> str:
+    checked = signer.shell("runuser -u holdfast-signer -- holdfast-signer check --json")
+    return str(json.loads(checked.stdout)["node_id"])
 
 
 def start_bitcoind(program: Path, folder: Path, address: str, port: int, user: str, password: str) -> list[str]:
     """Returns the command that calls it."""
     folder.mkdir()
     chain = ["-regtest", f"-datadir={folder}", f"-rpcport={port}", f"-rpcuser={user}", f"-rpcpassword={password}"]
-    rpc = [f"-rpcbind={address}", "-rpcallowip=10.0.0.0/16", "-listen=0"]
-    subprocess.Popen([program, *chain, *rpc], stdout=subprocess.DEVNULL)
+    rpc = [f"-rpcbind={address}", "-rpcallowip=10.0.0.0/16"]
+    peers = [f"-bind={address}", "-dnsseed=0", "-natpmp=0", "-listenonion=0"]
+    subprocess.Popen([program, *chain, *rpc, *peers], stdout=subprocess.DEVNULL)
     return [str(program.with_name("bitcoin-cli")), *chain, f"-rpcconnect={address}", "-rpcwait"]
 
 
 class Account:
     """An AWS account with a VPC, a bitcoind for the replicas, one for the signers, and the operator's machine."""
 
+    page: Page
+    host: Machine
+    """The machine with the databases and the load balancers."""
+    node_id: str
+    first_gaps: set[str]
+    """The protections that the node lacked before an upgrade."""
+
     def __init__(self, work: Path, root: Path, bitcoind: Path) -> None:
         self.shared = work / "shared"
         self.network = Network(work, root, [AWS, BITCOIND, WATCHTOWER])
-        services.self_signed(self.shared, "aws", f"IP:{AWS}")
+        services.self_signed(self.shared, "aws", f"IP:{AWS},DNS:ec2.{REGION}.amazonaws.com")
+        # The monitor's Prometheus ignores AWS_ENDPOINT_URL.
+        self.network.name(f"ec2.{REGION}.amazonaws.com", AWS)
         services.self_signed(self.shared, "rds", f"DNS:*.aaaaaaaaaa.{REGION}.rds.amazonaws.com")
         self.cloud = Cloud(AWS, self.shared / "aws.pem", self.shared / "aws.key")
         self.groups: dict[str, list[str]] = {}
         self.unused = {name: list(addresses) for name, addresses in INSTANCES.items()}
+        self.running: dict[str, list[Machine]] = {name: [] for name in INSTANCES}
+        self.folder = "holdfast-setup/aws"
         self.operator = self.machine("operator", [OPERATOR], ADMINISTRATOR)
 
-        chain = start_bitcoind(bitcoind, work / "chain", BITCOIND, 8332, "holdfast", PASSWORD)
+        self.chain = start_bitcoind(bitcoind, work / "chain", BITCOIND, 8332, "holdfast", PASSWORD)
         tower = start_bitcoind(bitcoind, work / "tower", WATCHTOWER, WATCHTOWER_PORT, "tower", WATCHTOWER_PASSWORD)
-        [block] = json.loads(run(*chain, "generatetodescriptor", "1", "raw(51)").stdout)
-        run(*tower, "submitblock", run(*chain, "getblock", block, "0").stdout.strip())
+        self.mine(1)
+        run(*tower, "addnode", BITCOIND, "onetry")
+        self.parameters = self.create_vpc()
+
+    def mine(self, blocks: int, address: str = "") -> None:
+        run(*self.chain, "generatetodescriptor", str(blocks), f"addr({address})" if address else "raw(51)")
 
     def client(self, service: str) -> Any:
         session = boto3.Session(ADMINISTRATOR, "none", region_name=REGION)
@@ -77,9 +115,13 @@ class Account:
         }
         if role == ADMINISTRATOR:
             environment["AWS_DEFAULT_REGION"] = REGION
-        return Machine(self.network, name, addresses, environment)
+        machine = Machine(self.network, name, addresses, environment)
+        # These variables replace the instance's role, which the page's commands keep under sudo.
+        machine.write("/etc/sudoers.d/check", f'Defaults !fqdn, env_keep += "{" ".join(environment)}"\n')
+        return machine
 
-    def create_stack(self) -> None:
+    def create_vpc(self) -> dict[str, str]:
+        """Returns our values for the parameters for which the page has examples."""
         ec2 = self.client("ec2")
         vpc = ec2.create_vpc(CidrBlock="10.0.0.0/16")["Vpc"]["VpcId"]
         subnets = [
@@ -92,45 +134,98 @@ class Account:
             self.groups[group] = [address]
         operators, bitcoinds, towers = self.groups
         ec2.create_key_pair(KeyName="alice")
-        image = ec2.describe_images()["Images"][0]["ImageId"]
-        shutil.copytree(Path(__file__).parent.parent, self.shared / "deploy/aws")
-        self.operator.shell(f"""
-            cd /shared
-            apt-get install -qq --no-install-recommends ./node/holdfast_*.deb
-            holdfast pki init --dir pki --domain lightning.example
-            holdfast pki issue --dir pki --out node signer 1 2
-            holdfast pki issue --dir pki --out node replica aws
-            holdfast pki issue --dir pki --out node front aws
-            holdfast pki issue --dir pki --out . operator alice
-            cp rds-ca.pem pki/ca.key node
-            echo {PASSWORD} >node/bitcoind.password
-            echo tower:{WATCHTOWER_PASSWORD} >node/watchtower.login
-            printf '%s\\n' '[rules]' 'max_daily_loss_sat = 25000000' >node/signer.toml
-            echo 'alias = "on AWS"' >node/node.toml
-            aws s3 mb s3://packages
-            checksum=$(deploy/aws/upload.sh {STACK} packages node)
-            test "$checksum" = "$(deploy/aws/upload.sh {STACK} packages node)"
-            aws s3 cp --quiet "s3://packages/holdfast/$checksum.tar" uploaded.tar
-            aws cloudformation create-stack --template-body file://deploy/aws/node.yaml --stack-name {STACK} \
-                --capabilities CAPABILITY_IAM --disable-rollback --parameters $(printf 'ParameterKey=%s ' \
-                Network,ParameterValue=regtest Bucket,ParameterValue=packages Checksum,ParameterValue=$checksum \
-                Image,ParameterValue={image} KeyName,ParameterValue=alice Vpc,ParameterValue={vpc} \
-                'PrivateSubnets,ParameterValue="{private}"' 'PublicSubnets,ParameterValue="{public}"' \
-                OperatorSecurityGroup,ParameterValue={operators} BitcoindSecurityGroup,ParameterValue={bitcoinds} \
-                BitcoindHost,ParameterValue={BITCOIND} WatchtowerSecurityGroup,ParameterValue={towers} \
-                WatchtowerHost,ParameterValue={WATCHTOWER} WatchtowerPort,ParameterValue={WATCHTOWER_PORT})
-        """)
+        (self.shared / "image").write_text(ec2.describe_images()["Images"][0]["ImageId"])
+        self.client("s3").create_bucket(Bucket="my-bucket", CreateBucketConfiguration={"LocationConstraint": REGION})
+        return {
+            "Network": "regtest",
+            "Vpc": vpc,
+            "PrivateSubnets": private,
+            "PublicSubnets": public,
+            "OperatorSecurityGroup": operators,
+            "BitcoindSecurityGroup": bitcoinds,
+            "BitcoindHost": BITCOIND,
+            "BitcoindPort": "8332",
+            "WatchtowerSecurityGroup": towers,
+            "WatchtowerHost": WATCHTOWER,
+            "WatchtowerPort": str(WATCHTOWER_PORT),
+        }
+
+    def use(self, sources: Path, packages: str) -> None:
+        """Gives the operator the page, the scripts and the packages of one release."""
+        self.page = Page(sources)
+        shutil.rmtree(self.shared / "deploy", ignore_errors=True)
+        shutil.copytree(sources / "deploy/aws", self.shared / "deploy/aws")
+        self.run(f"ln -sfn {packages} packages; dpkg --install packages/holdfast_*.deb")
+
+    def write_folder(self) -> None:
+        self.run(f"echo {PASSWORD} >bitcoind.password; echo tower:{WATCHTOWER_PASSWORD} >watchtower.login")
+        if "holdfast pki init" in self.page.text:
+            # Before version 0.7, the operator made the folder by hand.
+            self.folder = "node"
+            self.follow("holdfast pki init")
+            self.run("cp bitcoind.password watchtower.login packages/*.deb node; touch node/node.toml")
+            return
+        self.run("sed s/signet/regtest/ deploy/aws/machines.toml >machines.toml")
+        self.follow("holdfast init")
+        self.follow("cp bitcoind.password")
+
+    def log_in(self) -> None:
+        """Sets up `holdfast` on the operator's machine."""
+        [signer] = self.running["Signer1"]
+        self.node_id = self.parameters["NodeId"] = node_id(signer)
+        if self.folder == "node":
+            [settings] = re.findall(r"```toml\n(.*?)```", self.page.text, re.DOTALL)
+            settings = re.sub(r"\.\.\.elb[^\"]*", stack().output_map["Endpoint"].value, settings)
+            self.operator.write("/root/.config/holdfast/cli.toml", settings)
+            self.run("cp operator-alice.* ca.pem ~/.config/holdfast")
+            return
+        self.follow("holdfast-signer pins", on=signer)
+        self.follow("cp pins.toml")
+
+    @contextmanager
+    def edited(self, name: str, more: str) -> Iterator[None]:
+        """Appends to a file in the stack's folder for a while."""
+        file = self.shared / self.folder / name
+        before = file.read_text()
+        file.write_text(before + more)
+        yield
+        file.write_text(before)
+
+    def run(self, script: str, on: Machine | None = None, folder: str = "/shared", check: bool = True) -> Result:
+        script = script.replace("holdfast-setup/aws", self.folder)
+        return (on or self.operator).shell(f"{STAND_INS}export HOME=/root; cd {folder}\n{script}", check)
+
+    def follow(self, words: str, on: Machine | None = None, folder: str = "/shared") -> str:
+        """Runs the page's block with these words, and returns its output."""
+        # An earlier page reads the stack's outputs in the block that creates it.
+        output = self.run(re.sub(r".*describe-stacks.*", "", self.page.commands(words)), on, folder).stdout
+        if (recorded := self.shared / "deployment").exists():
+            self.deploy(recorded.read_text().splitlines())
+            recorded.unlink()
+        return output
+
+    def deploy(self, arguments: list[str]) -> None:
+        template = (self.shared / arguments[arguments.index("--template-file") + 1]).read_text()
+        given = (each.split("=", 1) for each in arguments[arguments.index("--parameter-overrides") + 1 :])
+        values = {key: self.parameters.get(key, value) for key, value in given}
+        formation = self.client("cloudformation")
+        if formation.list_stacks()["StackSummaries"]:
+            set_template(template, values)
+            self.apply_firewalls()
+            return
+        parameters = [{"ParameterKey": key, "ParameterValue": value} for key, value in values.items()]
+        formation.create_stack(StackName=STACK, TemplateBody=template, Parameters=parameters)
         assert stack().status == "CREATE_COMPLETE", stack().status
 
-    def start_services(self) -> Machine:
+    def start_services(self) -> None:
         for name, properties in resources("RDS::DBInstance").items():
             self.groups[properties["VPCSecurityGroups"][0]] = [DATABASES[name]]
         for name, properties in resources("ElasticLoadBalancingV2::LoadBalancer").items():
             self.groups[properties["SecurityGroups"][0]] = [BALANCERS[name]]
         for name, addresses in INSTANCES.items():
             self.groups.setdefault(self.launch_data(name)["SecurityGroupIds"][0], []).extend(addresses)
-        self.network.firewall(services.firewall(self.groups, AWS))
-        host = self.machine("services", [*DATABASES.values(), *BALANCERS.values()], "Nobody")
+        self.apply_firewalls()
+        host = self.host = self.machine("services", [*DATABASES.values(), *BALANCERS.values()], "Nobody")
         host.write("/etc/postgresql-common/createcluster.d/none.conf", "create_main_cluster = false\n")
         host.shell("apt-get install -qq --no-install-recommends postgresql haproxy")
         for name, address in DATABASES.items():
@@ -143,7 +238,12 @@ class Account:
         self.cloud.healthy = lambda group, instance: services.is_up(
             host, listeners[group], instance.removeprefix("ip-").replace("-", ".")
         )
-        return host
+        for record in resources("Route53::RecordSet").values():
+            if record["Type"] == "CNAME":
+                self.network.name(record["Name"], self.network.names[record["ResourceRecords"][0]])
+
+    def apply_firewalls(self) -> None:
+        self.network.firewall(services.firewall(self.groups, AWS))
 
     def launch_data(self, resource: str) -> Any:
         """From the template, because moto's own copy does not follow a change of parameters."""
@@ -174,7 +274,16 @@ class Account:
         if record := resources("Route53::RecordSet").get(f"{resource}Name"):
             assert record["ResourceRecords"] == [stack().resource_map[resource].private_ip]
             self.network.name(record["Name"], address)
+        self.running[resource].append(machine)
         return machine
+
+    def instances(self) -> list[Machine]:
+        return [machine for machines in self.running.values() for machine in machines]
+
+    def terminate(self, *machines: Machine) -> None:
+        for machine in reversed(machines):
+            machine.power_off()
+        self.running = {name: [it for it in each if it not in machines] for name, each in self.running.items()}
 
     def secrets(self) -> list[str]:
         manager = self.client("secretsmanager")
@@ -182,11 +291,18 @@ class Account:
         return [manager.get_secret_value(SecretId=each["ARN"])["SecretString"] for each in listed]
 
     def holdfast(self, command: str) -> Any:
-        """The command's answer through the stack's endpoint, or None."""
-        endpoint = stack().output_map["Endpoint"].value
-        connection = f"--endpoint {endpoint} --cert operator-alice.pem --key operator-alice.key --ca ca.pem"
-        done = self.operator.shell(f"cd /shared; holdfast --json {connection} {command}", check=False)
+        """The command's answer, or None."""
+        done = self.run(f"holdfast --json {command}", check=False)
         if done.returncode != 0:
             print(done.stdout, done.stderr)
             return None
         return json.loads(done.stdout)
+
+    def findings(self) -> dict[str, str]:
+        """The severity of each finding of the doctor."""
+        report = json.loads(self.run("holdfast --json doctor", check=False).stdout)
+        return {each["check"]: each["severity"] for each in report["findings"]}
+
+    def missing_protections(self) -> set[str]:
+        # The doctor sees no settings of a part that is down.
+        return set(self.findings()) & (MISSING | {"replica-down", "signer-down"})

@@ -10,10 +10,11 @@ import warnings
 from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qs
 
-from moto.cloudformation.models import cloudformation_backends
+from moto.cloudformation.models import CloudFormationBackend, cloudformation_backends
 from moto.cloudformation.parsing import clean_json
 from moto.core.common_models import CloudFormationModel
 from moto.elbv2.models import FakeLoadBalancer
@@ -21,6 +22,7 @@ from moto.moto_server.werkzeug_app import (
     DomainDispatcherApplication,
     create_backend_app,
 )
+from moto.rds.models import rds_backends
 from moto.secretsmanager.models import secretsmanager_backends
 from werkzeug.serving import make_server
 
@@ -64,6 +66,16 @@ CREATE_BALANCER = FakeLoadBalancer.create_from_cloudformation_json
 FakeLoadBalancer.create_from_cloudformation_json = create_balancer
 
 
+def describe_resource(_backend: Any, _stack: str, name: str) -> tuple[Any, Any]:
+    """moto's own search fails at the first resource of a type that it lacks, and its subnet groups have only a name."""
+    found = stack().resource_map[name]
+    identifier = getattr(found, "physical_resource_id", None) or found.name
+    return stack(), SimpleNamespace(**vars(found) | {"physical_resource_id": identifier})
+
+
+CloudFormationBackend.describe_stack_resource = describe_resource
+
+
 def stack() -> Any:
     return cloudformation_backends[ACCOUNT][REGION].get_stack(STACK)
 
@@ -89,6 +101,21 @@ def set_parameters(**values: str) -> None:
     known.input_parameters.update(values)
     known.load_parameters()
     known.load_conditions()
+
+
+def set_template(text: str, parameters: dict[str, str]) -> None:
+    """Changes the template in place. `resources` then lists its new resources, though moto has not created them."""
+    stack().template = text
+    stack()._parse_template()
+    known = stack().resource_map
+    known._template = stack().template_dict
+    known._resource_json_map = stack().template_dict["Resources"]
+    set_parameters(**parameters)
+
+
+def find_database_again(resource: str, identifier: str) -> None:
+    """CloudFormation knows a database by its identifier, whereas moto's stack follows one that was renamed."""
+    stack().resource_map._parsed_resources[resource] = rds_backends[ACCOUNT][REGION].databases[identifier]
 
 
 def applies(statement: Json | None, action: str, resource: str, context: dict[str, str]) -> bool:

@@ -11,7 +11,7 @@ if [ ! -e "$cache/complete" ]; then
   # shellcheck disable=SC2016 # mmdebstrap gives the hook its $1.
   mmdebstrap --quiet --variant=apt --include=systemd-sysv,dbus,ca-certificates,sudo,curl,awscli \
     --skip=cleanup/apt/lists,cleanup/apt/cache \
-    --customize-hook='chroot "$1" apt-get install -qq --download-only postgresql postgresql-client haproxy' \
+    --customize-hook='chroot "$1" apt-get install -qq --download-only --no-install-recommends postgresql postgresql-client haproxy prometheus' \
     trixie "$cache/root" http://deb.debian.org/debian >&2
   touch "$cache/complete"
 fi

@@ -66,10 +66,28 @@ def database(host: Machine, name: str, address: str) -> None:
         runuser -u postgres -- {programs}/initdb --no-sync --encoding UTF8 --username rdsadmin {data}
         install -m 0600 -o postgres /shared/rds.key {data}/server.key
         install -m 0600 -o postgres /shared/rds.pem {data}/server.crt
-        printf '%s\\n' 'local all all trust' 'hostssl all all all scram-sha-256' >{data}/pg_hba.conf
-        systemd-run --uid postgres --service-type notify \
+        printf '%s\\n' 'local all,replication all trust' 'hostssl all all all scram-sha-256' >{data}/pg_hba.conf
+        systemd-run --unit {name} --property KillSignal=SIGINT --property KillMode=mixed --uid postgres --service-type notify \
             {programs}/postgres -D {data} -k {data} -h {address} -p {properties["Port"]} -c ssl=on
         psql {server} -c "CREATE ROLE {properties["MasterUsername"]} LOGIN CREATEDB CREATEROLE PASSWORD '{password}'"
+    """)
+
+
+def back_up(host: Machine, name: str) -> None:
+    data = f"/var/lib/postgresql/{name}"
+    host.shell(
+        f"runuser -u postgres -- pg_basebackup -h {data} -U rdsadmin --checkpoint fast --no-sync -D {data}.backup"
+    )
+
+
+def restore(host: Machine, name: str) -> None:
+    """Ends the server, and starts one from the copy of `back_up` at the same address."""
+    data = f"/var/lib/postgresql/{name}"
+    host.shell(f"""
+        command=$(xargs <{data}/postmaster.opts)
+        systemctl stop {name}
+        rm -r {data} && mv {data}.backup {data} && rm -f {data}/.s.PGSQL.*
+        systemd-run --uid postgres --service-type notify $command
     """)
 
 

@@ -1,0 +1,105 @@
+"""Creates a stack with an earlier release and its page, and upgrades it by today's page. Two updates fail on the way."""
+
+from account import SOURCES, Account, node_id, passed
+from cloud import set_template, stack
+from machines import Machine, until
+
+UPDATE = "--parameter-overrides Checksum="
+
+
+def create_the_old_stack(account: Account) -> None:
+    account.use(account.shared / "old-sources", "old-packages")
+    account.write_folder()
+    account.follow("--disable-rollback")
+    account.start_services()
+    for resource in ("Signer1", "Signer2", "ReplicaGroup"):
+        account.launch(resource)
+    account.log_in()
+    account.follow("NodeId=")
+    invoice(account, "first")
+    account.first_gaps = account.missing_protections()
+    passed(f"the earlier release runs, and lacks these protections: {sorted(account.first_gaps)}")
+
+    account.use(SOURCES, "new-packages")
+    account.operator.shell(f"cd /shared; rm {account.folder}/*.deb; cp packages/*.deb {account.folder}")
+
+
+def forget_to_upgrade_the_signers(account: Account) -> None:
+    [first] = account.running["Signer1"]
+    if version(first, "holdfast-signer") == version(account.operator, "holdfast"):
+        print(
+            "skipped: both releases have the same version number, so a new signer cannot tell that the others are older"
+        )
+        return
+    update = Update(account)
+    decrypted = account.cloud.actions.count("kms:Decrypt")
+    account.launch("Signer1", fails_with="install the new holdfast-signer package")
+    assert account.cloud.actions.count("kms:Decrypt") == decrypted
+    update.roll_back()
+    invoice(account, "refused")
+    passed("beside older signers, a new one fails before it has the key to the guard")
+
+
+def let_a_replica_fail(account: Account) -> None:
+    signers = account.running["Signer1"] + account.running["Signer2"]
+    for signer in signers:
+        account.follow("./holdfast-signer_*.deb", on=signer, folder="/shared/packages")
+    # These settings parse, but no instance has the file.
+    missing = '\n[gossip]\nrapid_sync_url = "https://sync.invalid"\nrapid_sync_ca_file = "missing.pem"\n'
+    with account.edited("node.toml", missing):
+        update = Update(account)
+    for resource in ("Signer1", "Signer2"):
+        account.launch(resource)
+    account.launch("ReplicaGroup", fails_with="missing.pem")
+    update.roll_back()
+    for signer in signers:
+        assert version(signer, "holdfast-signer") == version(account.operator, "holdfast")
+        signer.shell("systemctl restart holdfast-signer")
+        assert node_id(signer) == account.node_id
+    invoice(account, "rolled-back")
+    passed("a replica fails after both new signers have run, and both old instances still sign after the rollback")
+
+
+def upgrade(account: Account) -> None:
+    update = Update(account)
+    for resource in ("Signer1", "Signer2", "ReplicaGroup"):
+        account.launch(resource)
+    update.complete()
+    invoice(account, "upgraded")
+    assert account.holdfast("info")["node_id"] == account.node_id
+    assert "rolled-back" in str(account.holdfast("invoice list"))
+    until("the protections are as before", lambda: account.missing_protections() == account.first_gaps)
+    passed("the next update succeeds, and the node keeps its data and its settings")
+
+
+class Update:
+    """Does what CloudFormation does with the instances: the old ones run until the update is complete."""
+
+    def __init__(self, account: Account) -> None:
+        self.account = account
+        self.template = stack().template
+        self.parameters = dict(stack().resource_map.input_parameters)
+        self.names = dict(account.network.names)
+        self.old = account.instances()
+        account.follow(UPDATE)
+
+    def roll_back(self) -> None:
+        set_template(self.template, self.parameters)
+        self.account.apply_firewalls()
+        for name, address in self.names.items():
+            self.account.network.name(name, address)
+        self.account.terminate(*(each for each in self.account.instances() if each not in self.old))
+
+    def complete(self) -> None:
+        self.account.terminate(*self.old)
+
+
+def invoice(account: Account, description: str) -> None:
+    until("a signer signs an invoice", lambda: account.holdfast(f"invoice create 5sat {description}"))
+
+
+def version(machine: Machine, program: str) -> str:
+    return machine.shell(f"{program} --version").stdout.split()[1]
+
+
+STEPS = (create_the_old_stack, forget_to_upgrade_the_signers, let_a_replica_fail, upgrade)
