@@ -3,22 +3,24 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 helm=$(check/tools.sh helm)/helm
+# The values that `holdfast init` adds to the examples. run.sh uses the real ones.
+from_init=(--set-json 'network="regtest",signers=["signer.example:9911"],tls.certManager.domain="holdfast.internal"')
 
 # gives EXAMPLE TEXT OPTION...: with these options, helm renders the text. refuses: it fails with the text.
 gives() { expect 0 "$@"; }
 refuses() { expect 1 "$@"; }
 expect() {
   local output status=0
-  output=$("$helm" template it holdfast --values "examples/$2.yaml" "${@:4}" 2>&1) || status=$?
+  output=$("$helm" template it holdfast "${from_init[@]}" --values "examples/$2.yaml" "${@:4}" 2>&1) || status=$?
   [[ $status -eq $1 && $output == *"$3"* ]] && return
   echo "with ${*:4}, helm should exit with $1 and print '$3', but exits with $status: $(head -n 20 <<<"$output")" >&2
   exit 1
 }
 
-gateways=(--values examples/gateways.yaml)
+gateways=(--values examples/gateways.yaml --set gateways.enabled=true)
 for example in examples/{operators,secrets}.yaml; do
-  "$helm" lint --quiet --strict holdfast --values "$example"
-  "$helm" lint --quiet --strict holdfast --values "$example" "${gateways[@]}"
+  "$helm" lint --quiet --strict holdfast "${from_init[@]}" --values "$example"
+  "$helm" lint --quiet --strict holdfast "${from_init[@]}" --values "$example" "${gateways[@]}"
 done
 
 refuses secrets "'/network': value must be one of" --set network=mainnet
@@ -60,8 +62,12 @@ gives secrets "{\"$aws-scheme\":\"internet-facing\"}"
 for own in "{\"$aws-scheme\":\"internal\"}" "{\"$aws-internal\":\"true\"}"; do
   gives secrets "annotations: $own" --set-json "peers.annotations=$own"
 done
+# shellcheck disable=SC2016 # These are the fences of a block in Markdown.
+eks=$(sed -n '/^```yaml/,/^```$/{/^```/!p}' ../../docs/how-to/kubernetes.md)
+gives secrets "\"$aws-type\":\"nlb\"" --values - <<<"$eks"
+gives secrets "\"$aws-eip-allocations\":\"eipalloc-" --values - <<<"$eks"
 # Without clients, the gateways' policy must have no rule: one with an empty list would admit everybody.
 gives secrets $'ingress:\n  egress:' "${gateways[@]}" --set-json 'networkPolicy.gatewayClients=[]'
 
-rendered=$("$helm" template it holdfast --values examples/secrets.yaml)
+rendered=$("$helm" template it holdfast "${from_init[@]}" --values examples/secrets.yaml)
 [[ $rendered != *gateway* ]] || { echo 'the chart renders gateways although they are off' >&2; exit 1; }

@@ -18,19 +18,24 @@ import control_plane
 import network
 import services
 from container import UID, Container, unpack
-from control_plane import CORE, NAMESPACE, ZONES, items, put_secret, request
+from control_plane import CORE, NAMESPACE, ZONES, items, request
 from kubelet import Kubelet, Pod
 from network import INTERNET, LOAD_BALANCERS, Network
+from operator_steps import HELM, describe, follow, hand_over, values
 from system import Failure, demand, log_of, run, until, write
 
-HELM = Path(__file__).resolve().parent.parent
 RELEASES = "us", "shop"
 # If run.sh has provided an earlier release, "us" begins with it.
 OLD, FIRST_HELM = ("old-", Path("old-helm")) if Path("old-helm").exists() else ("", HELM)
-OUR_VALUES = [f"--values={FIRST_HELM}/examples/{it}.yaml" for it in ("operators", "gateways")]
+OUR_EXAMPLES = "operators", "gateways"
 IMAGES = {"replicas": "holdfast-node", "fronts": "holdfast-front", "gateways": "holdfast-gateway"}
 GROUPS = {("us", "replica"): 3, ("us", "front"): 2, ("us", "gateway"): 2, ("shop", "replica"): 2, ("shop", "front"): 2}
 GATEWAYS = f"us-gateways.{NAMESPACE}.svc"
+# The doctor's findings that say that a protection is missing, or that it cannot tell.
+MISSING = {
+    *("loss-unbounded", "channels-unlimited", "repayments-unlimited", "operator-roles", "gateway-uncapped"),
+    *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement", "signer-down", "leader"),
+}
 
 
 class Scenario:
@@ -46,28 +51,43 @@ class Scenario:
             control_plane.define("cert-manager.io", "Certificate")
             control_plane.define("postgresql.cnpg.io", "Cluster")
         run("kubectl", "wait", "--for=condition=Established", "--all", "customresourcedefinitions")
-        images = [f"--set={group}.image=registry.example/{OLD}{image}:1" for group, image in IMAGES.items()]
-        run("helm", "install", "us", FIRST_HELM / "holdfast", *OUR_VALUES, *images)
-        run("helm", "install", "shop", HELM / "holdfast", f"--values={HELM}/examples/secrets.yaml")
-
         self.bitcoind = services.Bitcoind(self.network, bitcoind)
+        self.shop = services.Shop(self.network)
+        for number, release in enumerate(RELEASES, 1):
+            describe(release, f"signer-{number}", with_options=release == "us")
+            write(f"{release}/watchtower.login", f"holdfast:{self.bitcoind.password}")
+        # The guard shares the server that the chart's Cluster describes, so its files get their contents later.
+        for name, text in {"shop.secret": self.shop.secret, "guard.password": "none", "guard-ca.pem": "none"}.items():
+            write(f"us/{name}", text)
+        for release in RELEASES:
+            follow(release, "holdfast init")
+        images = [f"--set={group}.image=registry.example/{OLD}{image}:1" for group, image in IMAGES.items()]
+        run("helm", "install", "us", FIRST_HELM / "holdfast", *values("us", *OUR_EXAMPLES, helm=FIRST_HELM), *images)
+        run("helm", "install", "shop", HELM / "holdfast", *values("shop", "secrets"))
+
         postgres = services.Postgres(self.network, items("clusters", "postgresql.cnpg.io/v1")[0])
-        put_secret("postgres", {"password": postgres.create("shop", "shop"), "ca.crt": postgres.authority})
-        for role in "replica", "front":
-            put_secret(f"{role}-tls", services.issue(role, "shop"))
+        write("us/guard.password", postgres.create("holdfast_guard", "holdfast_signer"))
+        write("us/guard-ca.pem", postgres.authority)
+        follow("us", "holdfast init")
+        self.signer = services.Signer(self.network, "us", 1, guard=postgres, prefix=OLD)
+        for release, signer in ("us", self.signer), ("shop", services.Signer(self.network, "shop", 2)):
+            self.bitcoind.mine(1, signer.reserve)
+            write(f"{release}/pins.toml", signer.pins)
+            hand_over(release, "operator-alice", f"{release}-alice")
+            write(f"{release}-alice/cli/pins", signer.pins, UID)
+        self.network.add_pod("till", {"app": "till"})
+
+        write("us/bitcoind.password", self.bitcoind.password)
+        follow("us", "secret generic bitcoind")
+        if OLD:
+            # The example of version 0.6 has this name for the webhook's secret.
+            write("us/holdfast-setup/kubernetes/gateway-files/shop.secret", self.shop.secret)
+        follow("us", "secret generic gateway-tls")
         for certificate in items("certificates", "cert-manager.io/v1"):
             services.fulfil(certificate)
-        self.signer = services.Signer(self.network, 1, guard=postgres, prefix=OLD)
-        services.Signer(self.network, 2)
-        for name, text in services.issue("operator", "till").items():
-            write(f"till/{name}", text, UID)
-        self.network.add_pod("till", {"app": "till"})
-        self.shop = services.Shop(self.network)
-        gateway = services.issue("operator", "gateway")
-        # An earlier release's values may not name this Secret.
-        put_secret("authority", {"ca.crt": gateway["ca.crt"] if OLD else gateway.pop("ca.crt")})
-        put_secret("gateway-tls", gateway)
-        put_secret("gateway-files", {**services.init_gateway(GATEWAYS), "shop.secret": self.shop.secret})
+        write("shop/postgres.password", postgres.create("shop", "shop"))
+        write("shop/postgres-ca.pem", postgres.authority)
+        follow("shop", "secret generic postgres")
         self.kubelet = Kubelet(self.network)
         self.kubelet.start()
 
@@ -117,6 +137,15 @@ class Scenario:
         served = set(re.findall(r"^\w+", pages, re.MULTILINE))
         demand(used and used <= served, f"the alerts use {used}, and the gateways serve {served}")
 
+    def the_doctor_finds_no_missing_protection(self) -> None:
+        def is_protected(release: str) -> bool:
+            # A single signer and a single bitcoind are risks, which give this exit code.
+            found = {it["check"] for it in cli("till", release, "doctor", code=78)["findings"]}
+            demand(not found & MISSING, f"the doctor of {release} finds {found}")
+            return True
+
+        until("the doctor", lambda: all(map(is_protected, RELEASES)), 90)
+
     def an_evicted_leader_hands_over_and_the_budget_protects_the_others(self) -> None:
         leader = self.leader()
         standby = next(pod for pod in self.kubelet.group("us", "replica") if pod is not leader)
@@ -141,17 +170,12 @@ class Scenario:
         self.signer.container.image = "holdfast-signer"
         self.signer.start()
         self.pay()
-        changes = [
-            "--set-literal",
-            'replicas.config=alias = "upgraded"',
-            "--set-literal",
-            "fronts.config=peers.max_inbound = 99",
-            "--set-literal",
-            "gateways.podAnnotations.upgraded=yes",
-        ]
+        write("us/machines.toml", Path("us/machines.toml").read_text().replace("my node", "upgraded"))
+        follow("us", "holdfast init")
+        changes = [f"--set-literal={group}.podAnnotations.upgraded=yes" for group in ("fronts", "gateways")]
         placement = fixed_placement()
         run("helm", "upgrade", "us", HELM / "holdfast", "--reuse-values", "--dry-run=server")
-        run("helm", "upgrade", "us", HELM / "holdfast", *OUR_VALUES, *changes)
+        run("helm", "upgrade", "us", HELM / "holdfast", *values("us", *OUR_EXAMPLES), *changes)
         demand(fixed_placement() == placement, f"the upgrade has changed {placement} to {fixed_placement()}")
         deadline, durations = time.monotonic() + 600, []
         while any(pod.is_alive() for pod in old):
@@ -224,9 +248,11 @@ class Scenario:
         self.network.add_host("laptop", "192.168.0.1")
         leader = self.leader()
         standby = next(pod for pod in self.kubelet.group("us", "replica") if pod is not leader)
-        shown = cli("laptop", network.forward(standby.address, 9736), "leader", "show", code=69)["leader"]
+        shown = cli("laptop", "us", "--endpoint", network.forward(standby.address, 9736), "leader", "show", code=69)[
+            "leader"
+        ]
         demand(shown == f"kubernetes/{leader.name}", f"the standby names {shown}, but {leader.name} leads")
-        cli("laptop", network.forward(leader.address, 9736), "invoice", "create", "10sat", "tea")
+        cli("laptop", "us", "--endpoint", network.forward(leader.address, 9736), "invoice", "create", "10sat", "tea")
 
     def uninstalling_keeps_the_database(self) -> None:
         pods = self.our_pods()
@@ -246,7 +272,14 @@ class Scenario:
     def ask_gateway(self) -> Any:
         """Like a Service, picks one ready pod, and tries no other."""
         address = random.choice(network.ready_endpoints()["us-gateways"])
-        curl = ["curl", "--fail-with-body", "--config", "shop.curl", "--cacert", "gateway/tls.cert"]
+        curl = [
+            "curl",
+            "--fail-with-body",
+            "--config",
+            "shop.curl",
+            "--cacert",
+            "us/holdfast-setup/kubernetes/gateway-files/tls.cert",
+        ]
         target = ["--resolve", f"{GATEWAYS}:9740:{address}", f"https://{GATEWAYS}:9740/v1/getinfo"]
         return json.loads(run("ip", "netns", "exec", "shop", *curl, *target))
 
@@ -263,14 +296,13 @@ class Scenario:
         return time.monotonic() - start
 
     def cli(self, release: str, *args: str) -> Any:
-        return cli("till", f"{release}-replicas.{NAMESPACE}.svc:9736", *args)
+        return cli("till", release, *args)
 
 
-def cli(host: str, endpoint: str, *args: str, code: int = 0) -> Any:
-    """Runs the `holdfast` of the node's image."""
-    options = ["--endpoint", endpoint, "--cert", "/tls/tls.crt", "--key", "/tls/tls.key", "--ca", "/tls/ca.crt"]
-    command = ["holdfast", "--json", *options, *args]
-    return json.loads(Container("holdfast-node", host, command, read_only={"/tls": "till"}).run(code))
+def cli(host: str, release: str, *args: str, code: int = 0) -> Any:
+    """Runs the `holdfast` of the node's image, with an operator's folder from `init`."""
+    command = ["holdfast", "--json", "--config", "/alice/cli.toml", *args]
+    return json.loads(Container("holdfast-node", host, command, read_only={"/alice": f"{release}-alice"}).run(code))
 
 
 def fixed_placement() -> tuple[Any, Any]:
@@ -303,6 +335,7 @@ def main() -> None:
         scenario.the_gateways_answer_a_token_and_deliver_a_webhook,
         scenario.an_upgrade_replaces_every_pod_and_fails_no_payment_or_call,
         scenario.the_gateways_serve_the_metrics_that_the_alerts_use,
+        scenario.the_doctor_finds_no_missing_protection,
         scenario.an_evicted_leader_hands_over_and_the_budget_protects_the_others,
         scenario.running_pods_use_renewed_certificates,
         scenario.without_a_signer_replicas_stay_reachable_and_are_neither_restarted_nor_evicted,

@@ -12,13 +12,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
 
-from container import UID, Container
+from container import Container
 from control_plane import NAMESPACE, Json, put_secret
 from network import Member, Network
+from operator_steps import hand_over
 from system import demand, log_of, run, spawn, until, write
 
-DOMAIN = "lightning.example"
 BITCOIND, DATABASE, CLUSTER = "10.0.2.1", "10.0.3.1", "10.244.0.3"
+AUTHORITY = "us/holdfast-setup/authority"
 WEBHOOK = "10.0.4.1", 8080
 NEW_KEY = [
     "openssl",
@@ -42,7 +43,7 @@ class Bitcoind:
         settings = f"[regtest]\nrpcuser=holdfast\nrpcpassword={password}\nrpcbind={BITCOIND}\nrpcallowip=10.0.0.0/8\nlisten=0\ndnsseed=0\n"
         write("bitcoind/bitcoin.conf", settings)
         write("bitcoind/curl", f'user = "holdfast:{password}"\n')
-        put_secret("bitcoind", {"password": password})
+        self.password = password
         spawn("bitcoind", program, "-regtest", "-datadir=bitcoind")
         until("bitcoind", lambda: self.mine(1))
 
@@ -123,7 +124,9 @@ class Postgres:
 class Signer:
     """The signer's image, as its own user and with its default command, on a host outside the cluster."""
 
-    def __init__(self, network: Network, number: int, guard: Postgres | None = None, prefix: str = "") -> None:
+    def __init__(
+        self, network: Network, release: str, number: int, guard: Postgres | None = None, prefix: str = ""
+    ) -> None:
         self.name, self.address = f"signer-{number}", f"10.0.1.{number}"
         network.add_host(self.name, self.address)
         network.names[f"{self.name}.example"] = self.address
@@ -136,18 +139,14 @@ class Signer:
             read_only={"/etc/holdfast": self.name},
             writable={"/var/lib/holdfast-signer": f"{self.name}-data"},
         )
-        files = {**issue("signer", str(number)), "passphrase": secrets.token_hex(), "signer.toml": SIGNER}
-        Path(self.name).mkdir()
+        hand_over(release, f"{self.name}.example", self.name)
         if guard:
-            files["password"] = guard.create("holdfast_guard", "holdfast_signer")
-            files["guard.crt"] = guard.authority
-            files["signer.toml"] += GUARD
             guard.sql("CREATE ROLE holdfast_guard; ALTER DATABASE holdfast_guard OWNER TO holdfast_guard;")
             schema = replace(self.container, args=["guard", "schema"]).run()
             guard.sql(f"SET ROLE holdfast_guard;\n{schema}", "holdfast_guard")
-        for name, text in files.items():
-            write(f"{self.name}/{name}", text, UID)
         replace(self.container, args=["init"]).run()
+        self.pins = replace(self.container, args=["pins"]).run()
+        self.reserve = replace(self.container, args=["reserve", "address"]).run().strip()
         self.start()
         until(f"{self.name} to confine itself", lambda: " confined " in log_of(self.name), 60)
 
@@ -157,25 +156,6 @@ class Signer:
     def stop(self) -> None:
         self.process.terminate()
         demand(self.process.wait(20) == 0, f"{self.name} failed after SIGTERM")
-
-
-SIGNER = """
-network = "regtest"
-data_dir = "/var/lib/holdfast-signer"
-listen = "0.0.0.0:9911"
-tls = { certificate = "tls.crt", key = "tls.key", ca = "ca.crt" }
-custody.backend = "file"
-custody.file = { path = "/var/lib/holdfast-signer/seed.sealed", passphrase_file = "passphrase" }
-"""
-GUARD = """
-guard.backend = "postgres"
-[guard.postgres]
-host = "db.example"
-database = "holdfast_guard"
-user = "holdfast_signer"
-password_file = "password"
-ca_file = "guard.crt"
-"""
 
 
 class Shop:
@@ -198,21 +178,6 @@ class Shop:
         threading.Thread(target=ThreadingHTTPServer(WEBHOOK, Receiver).serve_forever, daemon=True).start()
 
 
-def init_gateway(host: str) -> dict[str, str]:
-    """The content of a Secret with the files of `holdfast-gateway init`."""
-    write("gateway.toml", run("holdfast-gateway", "config"))
-    run("holdfast-gateway", "init", "--config", "gateway.toml", "--host", host)
-    return {file.name: file.read_text() for file in Path("gateway").iterdir()}
-
-
-def issue(role: str, name: str) -> dict[str, str]:
-    """The content of a Secret with a certificate from `holdfast pki`."""
-    if not Path("pki").exists():
-        run("holdfast", "pki", "init", "--dir", "pki", "--domain", DOMAIN)
-    run("holdfast", "pki", "issue", "--dir", "pki", "--out", "issued", role, name)
-    return collect(f"{role}-{name}")
-
-
 def fulfil(certificate: Json) -> None:
     """Puts into a certificate only what the Certificate asks for, as cert-manager does."""
     spec = certificate["spec"]
@@ -225,9 +190,9 @@ def fulfil(certificate: Json) -> None:
             "-subj",
             f"/CN={spec['commonName']}" if "commonName" in spec else "/",
             "-CA",
-            "pki/ca.pem",
+            f"{AUTHORITY}/ca.pem",
             "-CAkey",
-            "pki/ca.key",
+            f"{AUTHORITY}/ca.key",
             "-days",
             str(int(spec["duration"][:-1]) // 24),
         ],
@@ -238,7 +203,7 @@ def fulfil(certificate: Json) -> None:
 
 
 def collect(stem: str) -> dict[str, str]:
-    paths = {"tls.crt": f"issued/{stem}.pem", "tls.key": f"issued/{stem}.key", "ca.crt": "pki/ca.pem"}
+    paths = {"tls.crt": f"issued/{stem}.pem", "tls.key": f"issued/{stem}.key", "ca.crt": f"{AUTHORITY}/ca.pem"}
     content = {key: Path(path).read_text() for key, path in paths.items()}
     shutil.rmtree("issued")
     return content

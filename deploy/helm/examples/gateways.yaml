@@ -1,13 +1,8 @@
-# Add this to either of the other examples, for gateways with one webhook.
+# Add this to either of the other examples, if machines.toml has gateways and its webhook.
 gateways:
-  enabled: true
   image: registry.example/holdfast-gateway:0.7.0
   operatorSecret: gateway-tls
   filesSecret: gateway-files
-  config: |
-    [webhooks.shop]
-    url = "http://shop.example:8080/hooks/holdfast"
-    secret_file = "/run/gateway/shop.secret"
 networkPolicy:
   gatewayClients: [podSelector: {matchLabels: {app: shop}}]
   gatewayEgress:

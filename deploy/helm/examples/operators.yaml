@@ -1,6 +1,5 @@
 # CloudNativePG runs the database, and cert-manager renews the certificates.
-network: regtest
-signers: [signer-1.example:9911]
+# `holdfast init` writes the other values, from machines.toml.
 bitcoind: {url: "chain.example:18443", passwordSecret: bitcoind}
 postgres:
   cloudNativePG: {enabled: true}
@@ -8,15 +7,12 @@ tls:
   caSecret: authority
   certManager:
     enabled: true
-    domain: lightning.example
     commonName: kubernetes.lightning.example
     issuerRef: {name: holdfast}
 peers:
   announce: [203.0.113.1:9735]
 replicas:
   image: registry.example/holdfast-node:0.7.0
-  config: |
-    alias = "my node"
 fronts:
   image: registry.example/holdfast-front:0.7.0
 networkPolicy:

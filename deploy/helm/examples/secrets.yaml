@@ -1,6 +1,5 @@
-# You have a database, and issue the certificates with `holdfast pki issue`.
-network: regtest
-signers: [signer-2.example:9911]
+# You have a database, and use the certificates from `holdfast init`.
+# `holdfast init` writes the other values, from machines.toml.
 bitcoind: {url: "chain.example:18443", passwordSecret: bitcoind}
 postgres:
   hosts: [db.example]

@@ -1,4 +1,5 @@
 # docs/how-to/kubernetes.md explains how to install this chart. All Secrets are in the release's namespace.
+# `holdfast init` writes network, signers, tls.certManager.domain, gateways.enabled and each `config`, with roles and pins.
 
 # Required: bitcoin, testnet4, signet or regtest. You cannot change it later.
 network: ""

@@ -8,7 +8,7 @@
 {{- range list
   (list (not (regexMatch "^[a-z][a-z0-9-]{0,29}$" $.Release.Name))
     "the release's name must start with a letter and have at most 30 letters, digits and hyphens")
-  (list (not .network) "set network to bitcoin, testnet4, signet or regtest")
+  (list (not .network) "pass the values.json of 'holdfast init', or set network to bitcoin, testnet4, signet or regtest")
   (list (not .signers) "set signers to the host:port of each signer")
   (list (not .bitcoind.url) "set bitcoind.url to the host:port of bitcoind's RPC")
   (list (not .bitcoind.passwordSecret) "set bitcoind.passwordSecret to a Secret with the key 'password'")
