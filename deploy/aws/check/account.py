@@ -41,7 +41,8 @@ PASSWORD, WATCHTOWER_PASSWORD = "only-for-regtest", "only-for-the-signers"
 SOURCES = Path(__file__).resolve().parents[3]
 # The doctor's findings that say that a protection is missing.
 MISSING = {
-    *("loss-unbounded", "channels-unlimited", "repayments-unlimited", "operator-roles", "gateway-uncapped"),
+    *("loss-unbounded", "channels-unlimited", "repayments-unlimited"),
+    *("approvers-unset", "operator-roles", "pins-unset", "gateway-uncapped"),
     *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement"),
 }
 STARTED = time.monotonic()
@@ -73,8 +74,6 @@ class Account:
     host: Machine
     """The machine with the databases and the load balancers."""
     node_id: str
-    first_gaps: set[str]
-    """The protections that the node lacked before an upgrade."""
 
     def __init__(self, work: Path, root: Path, bitcoind: Path) -> None:
         self.shared = work / "shared"

@@ -17,8 +17,7 @@ def create_the_old_stack(account: Account) -> None:
     account.log_in()
     account.follow("NodeId=")
     invoice(account, "first")
-    account.first_gaps = account.missing_protections()
-    passed(f"the earlier release runs, and lacks these protections: {sorted(account.first_gaps)}")
+    passed(f"the earlier release runs, and lacks these protections: {sorted(account.missing_protections())}")
 
     account.use(SOURCES, "new-packages")
     account.operator.shell(f"cd /shared; rm {account.folder}/*.deb; cp packages/*.deb {account.folder}")
@@ -64,11 +63,12 @@ def upgrade(account: Account) -> None:
     update = Update(account)
     for resource in ("Signer1", "Signer2", "ReplicaGroup"):
         account.launch(resource)
+        old, new = (each.shell("cat /etc/holdfast/*.toml").stdout for each in account.running[resource])
+        assert old == new, (old, new)
     update.complete()
     invoice(account, "upgraded")
     assert account.holdfast("info")["node_id"] == account.node_id
     assert "rolled-back" in str(account.holdfast("invoice list"))
-    until("the protections are as before", lambda: account.missing_protections() == account.first_gaps)
     passed("the next update succeeds, and the node keeps its data and its settings")
 
 

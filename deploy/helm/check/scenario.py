@@ -33,7 +33,8 @@ GROUPS = {("us", "replica"): 3, ("us", "front"): 2, ("us", "gateway"): 2, ("shop
 GATEWAYS = f"us-gateways.{NAMESPACE}.svc"
 # The doctor's findings that say that a protection is missing, or that it cannot tell.
 MISSING = {
-    *("loss-unbounded", "channels-unlimited", "repayments-unlimited", "operator-roles", "gateway-uncapped"),
+    *("loss-unbounded", "channels-unlimited", "repayments-unlimited"),
+    *("approvers-unset", "operator-roles", "pins-unset", "gateway-uncapped"),
     *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement", "signer-down", "leader"),
 }
 
