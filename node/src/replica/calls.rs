@@ -300,7 +300,7 @@ impl LeaderCalls for ApiCalls {
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
-        self.0.onchain.unless_lost(&request, send).await
+        self.0.onchain.unless_lost(&request, Box::pin(send)).await
     }
 
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {

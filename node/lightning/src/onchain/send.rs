@@ -59,7 +59,7 @@ impl Onchain {
                 }
                 (Asked::Now(_), Some(_)) => Err(Error::misuse("idempotency_key", "was used for another request")),
                 (Asked::Now(key), None) if may_begin => {
-                    let sent = this.send_now(&request, payees, key, token.as_deref(), None).await;
+                    let sent = Box::pin(this.send_now(&request, payees, key, token.as_deref(), None)).await;
                     match Withdrawal::get(&this.kv, &request.idempotency_key)? {
                         Some(it) => this.report(&request, it).await,
                         None => sent,

@@ -60,8 +60,9 @@ impl LightningNode {
                 let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
                 let token = submission.token().map(str::to_owned);
                 let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
-                answer.withdrawal =
-                    Some(self.onchain.unless_lost(&asked, self.gateways.withdraw(submission, send)).await?);
+                // Each layer copies the future that it wraps, and so a debug build would overflow its stack.
+                let withdraw = Box::pin(self.gateways.withdraw(submission, send));
+                answer.withdrawal = Some(self.onchain.unless_lost(&asked, withdraw).await?);
             }
         }
         Ok(answer)
