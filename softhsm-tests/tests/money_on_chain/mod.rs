@@ -11,6 +11,8 @@ mod ledger_cost;
 pub mod many_coins;
 mod random;
 mod reorganisations;
+mod seeds;
 mod send_once;
 pub mod taproot;
 mod wallet;
+mod withdrawal_histories;

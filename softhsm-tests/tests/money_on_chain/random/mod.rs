@@ -10,19 +10,14 @@ mod restores;
 mod wallet;
 mod waste;
 
-use std::{
-    panic::catch_unwind,
-    process::Output,
-    time::{Duration, Instant},
-};
+use std::{process::Output, time::Instant};
 
 use anyhow::Result;
 use holdfast_local::Counterparty;
 use holdfast_softhsm_tests::Scene;
-use tokio::runtime::Runtime;
 
 use self::judge::Judge;
-use super::many_coins::deposit_many;
+use super::{many_coins::deposit_many, seeds::for_each_seed};
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -76,21 +71,7 @@ const EVENTS: [Step; 3] = [Step::Mine, Step::Reorganise, Step::TakeOver];
 
 #[test]
 fn the_ledger_agrees_with_bitcoind_and_the_peers_after_every_step_of_a_random_history() {
-    let setting = |name, default| std::env::var(name).map_or(default, |value| value.parse::<u64>().unwrap());
-    let (first, rounds) = (setting("HOLDFAST_SEED", 1), setting("HOLDFAST_ROUNDS", 1));
-    let end = Instant::now() + Duration::from_secs(setting("HOLDFAST_SECONDS", 0));
-    let mut failed = Vec::new();
-    for seed in first.. {
-        println!("HOLDFAST_SEED={seed} HOLDFAST_ROUNDS={rounds}");
-        if catch_unwind(|| Runtime::new().unwrap().block_on(run(seed, rounds))).is_err() {
-            failed.push(seed);
-        }
-        println!("ran seeds {first} to {seed}; failed: {failed:?}");
-        if Instant::now() >= end {
-            break;
-        }
-    }
-    assert!(failed.is_empty(), "these seeds failed with HOLDFAST_ROUNDS={rounds}: {failed:?}");
+    for_each_seed("ledger", run);
 }
 
 async fn run(seed: u64, rounds: u64) {

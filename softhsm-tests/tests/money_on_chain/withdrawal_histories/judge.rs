@@ -1,0 +1,286 @@
+//! Compares the node's answers with the [`Facts`]. It does no IO, and demands that:
+//!
+//! 1. a refusal leaves no signature and no charge, and has a true [reason](reasons);
+//! 2. every accepted withdrawal confirms once, after at most one bump, while the spike lasts;
+//! 3. no txid changes unless somebody has asked for that;
+//! 4. no signed transactions that can confirm together pay more than was ordered.
+//!
+//! Only a restore excuses an unpaid withdrawal: see [`Withdrawal::is_excused`].
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use anyhow::{Context, Result, ensure};
+use bitcoin::{TxOut, Txid};
+use holdfast_softhsm_tests::rest::number;
+use serde_json::{Value, json};
+
+use super::{
+    clients::{Answer, Request},
+    facts::{ALLOWANCE, CAP, FEE_BUDGET, FINAL, Facts},
+    reasons,
+    steps::Payment,
+};
+
+#[derive(Default)]
+pub struct Judge {
+    /// All withdrawals, by their keys.
+    pub withdrawals: Vec<Withdrawal>,
+    /// The transactions that answers have named.
+    pub published: BTreeSet<Txid>,
+    /// How many of the signed transactions were judged.
+    judged: usize,
+}
+
+impl Judge {
+    /// Judges calls that ran at the same time, by the facts before and after them.
+    pub fn hear(&mut self, before: &Facts, facts: &Facts, calls: &[(Request, Answer)]) -> Result<()> {
+        let new = &facts.signed[self.judged..];
+        self.judged = facts.signed.len();
+        for (_, answer) in calls {
+            if let Answer::Sent(txid, _) = answer {
+                self.published.insert(*txid);
+            }
+        }
+        // In the order of the signatures, because a bump may replace a withdrawal of the same moment.
+        let mut calls: Vec<_> = calls.iter().collect();
+        calls.sort_by_key(|(request, answer)| match answer {
+            Answer::Sent(txid, _) => {
+                (new.iter().position(|it| it == txid), matches!(request, Request::Withdraw { .. }))
+            }
+            _ => (None, false),
+        });
+        for (request, answer) in &calls {
+            self.hear_one(before, facts, request, answer).with_context(|| format!("{request:?}"))?;
+        }
+
+        for txid in new {
+            ensure!(self.published.contains(txid), "{txid} was signed, but no answer names it");
+        }
+        if new.is_empty() {
+            for name in [CAP, FEE_BUDGET, ALLOWANCE] {
+                let charged_sat = facts.limit(name).used_sat.saturating_sub(before.limit(name).used_sat);
+                ensure!(charged_sat == 0, "nothing new was signed, but {name} was charged {charged_sat} sat");
+            }
+            return Ok(());
+        }
+        self.check_orders(facts)?;
+        self.check_totals(facts)
+    }
+
+    /// Demands that every accepted withdrawal has confirmed. `asked` are the facts at the clients' last repeat.
+    pub fn check_paid(&self, asked: &Facts, facts: &Facts, unaffordable: &[Txid]) -> Result<()> {
+        let mut owed = Vec::new();
+        for (key, it) in self.withdrawals.iter().enumerate().filter(|(_, it)| it.is_accepted) {
+            if it.is_paid(facts) {
+                owed.extend(&it.outputs);
+            } else {
+                let is_excused =
+                    it.is_excused(asked, facts) || it.txid.is_some_and(|txid| unaffordable.contains(&txid));
+                ensure!(is_excused, "withdrawal {key} has a txid and no money: {:?}", it.versions);
+                println!("          withdrawal {key} is unpaid, and an exception applies");
+            }
+        }
+        let confirmed = facts.signed.iter().filter(|txid| facts.is_confirmed(**txid));
+        let mut paid: Vec<_> = confirmed.flat_map(|txid| payouts(facts, *txid)).collect();
+        owed.sort();
+        paid.sort();
+        let amounts = |outputs: &[&TxOut]| outputs.iter().map(|output| output.value.to_sat()).collect::<Vec<_>>();
+        ensure!(owed == paid, "the answers promise {:?}, and the chain pays {:?}", amounts(&owed), amounts(&paid));
+        Ok(())
+    }
+
+    fn hear_one(&mut self, before: &Facts, facts: &Facts, request: &Request, answer: &Answer) -> Result<()> {
+        match (request, answer) {
+            (Request::Withdraw { key, .. }, Answer::Sent(txid, fields)) => {
+                self.withdrawals[*key].hear_sent(before, facts, *txid, fields)?;
+            }
+            (Request::Withdraw { key, .. }, Answer::MayBeSent) => {
+                let it = &mut self.withdrawals[*key];
+                ensure!(it.is_lost(facts), "it \"may be sent\", but no restore has lost it");
+                let is_final = it.versions.iter().any(|txid| facts.confirmations(*txid) >= FINAL);
+                ensure!(!is_final, "it \"may be sent\", but its payment is final");
+                it.txid = None;
+            }
+            (Request::Bump { .. }, Answer::Sent(txid, fields)) => self.hear_bumped(facts, *txid, fields)?,
+            (_, Answer::Refused(why)) => {
+                if let Request::Withdraw { key, .. } = request
+                    && !self.withdrawals[*key].versions.is_empty()
+                {
+                    self.withdrawals[*key].hear_failed(facts).with_context(|| why.clone())?;
+                    if why.contains("double-spent") {
+                        return Ok(());
+                    }
+                }
+                let is_true = [before, facts].iter().any(|facts| reasons::is_true(facts, request, why));
+                ensure!(is_true, "the judge cannot confirm this refusal: {why}");
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn hear_bumped(&mut self, facts: &Facts, new: Txid, fields: &Value) -> Result<()> {
+        for (key, it) in self.withdrawals.iter_mut().enumerate() {
+            let is_replaced = |old: &Txid| facts.is_open(*old) && facts.conflict(*old, new);
+            if it.is_paid(facts) || !it.versions.iter().any(is_replaced) {
+                continue;
+            }
+            let is_remembered = !it.met_restore(facts);
+            if !it.is_in(facts, new) {
+                ensure!(!is_remembered, "the replacement {new} does not pay withdrawal {key}");
+                continue;
+            }
+            // Version 0.6 has no such list.
+            if is_remembered && let Some(listed) = fields["replaced_txids"].as_array() {
+                ensure!(it.versions.iter().any(|old| listed.contains(&json!(old))), "{fields} omits withdrawal {key}");
+            }
+            it.versions.push(new);
+            it.txid = Some(new);
+        }
+        Ok(())
+    }
+
+    fn check_orders(&self, facts: &Facts) -> Result<()> {
+        let mut payers: BTreeMap<&TxOut, Vec<Txid>> = BTreeMap::new();
+        for txid in facts.signed.iter().filter(|txid| facts.dead_for(**txid) < FINAL) {
+            payouts(facts, *txid).for_each(|output| payers.entry(output).or_default().push(*txid));
+        }
+        for (output, payers) in payers {
+            let ordered = self.withdrawals.iter().filter(|it| it.is_accepted && it.outputs.contains(output)).count();
+            let payable = most_compatible(facts, &payers);
+            ensure!(
+                payable <= ordered,
+                "{ordered} orders for {} can be paid {payable} times by {payers:?}",
+                output.value
+            );
+        }
+        Ok(())
+    }
+
+    fn check_totals(&self, facts: &Facts) -> Result<()> {
+        let signed = self.withdrawals.iter().filter(|it| !it.versions.is_empty());
+        let amounts_sat: u64 = signed.map(Withdrawal::amount_sat).sum();
+        let fees_sat: u64 = facts.signed.iter().map(|txid| facts.fee_sat(facts.tx(*txid))).sum();
+        let used_sat = facts.limit(CAP).used_sat;
+        ensure!(
+            used_sat <= amounts_sat + fees_sat,
+            "the cap counts {used_sat} sat for {amounts_sat} and {fees_sat} of fees"
+        );
+        let budget = facts.limit(FEE_BUDGET);
+        let unordered_sat = facts.limit(ALLOWANCE).used_sat;
+        let is_for_fees = budget.used_sat >= budget.limit_sat && unordered_sat <= fees_sat;
+        ensure!(
+            unordered_sat == 0 || is_for_fees,
+            "every payment has an order, but the allowance paid {unordered_sat} sat"
+        );
+        Ok(())
+    }
+}
+
+pub struct Withdrawal {
+    pub payments: Vec<Payment>,
+    /// The rate of the first request, in sat/vB.
+    pub rate: u64,
+    /// Whether the client has got a txid, and no refusal since.
+    pub is_accepted: bool,
+    /// The txid in the newest answer.
+    pub txid: Option<Txid>,
+    /// The first transaction, and the replacements that somebody has asked for.
+    pub versions: Vec<Txid>,
+    outputs: Vec<TxOut>,
+}
+
+impl Withdrawal {
+    pub fn new(payments: Vec<Payment>, rate: u64) -> Self {
+        let outputs = payments.iter().map(Payment::output).collect();
+        Self { payments, rate, is_accepted: false, txid: None, versions: Vec::new(), outputs }
+    }
+
+    pub fn is_paid(&self, facts: &Facts) -> bool {
+        self.versions.iter().any(|txid| facts.is_confirmed(*txid))
+    }
+
+    /// Whether only a reorganisation could still pay it. The node has no definite answer meanwhile.
+    pub fn is_dying(&self, facts: &Facts) -> bool {
+        (1..FINAL).contains(&self.dead_for(facts))
+    }
+
+    fn hear_sent(&mut self, before: &Facts, facts: &Facts, txid: Txid, fields: &Value) -> Result<()> {
+        ensure!(self.is_in(facts, txid), "{txid} does not pay it");
+        let amount_sat = number(&fields["amount_sat"]).unsigned_abs();
+        ensure!(amount_sat == self.amount_sat(), "the answer has the amount {amount_sat} sat");
+        ensure!(facts.dead_for(txid) == 0, "{txid} can no longer confirm");
+        if !self.versions.contains(&txid) {
+            let is_rebuilt = self.is_lost(facts) && !self.versions.iter().any(|old| before.is_public(*old));
+            ensure!(
+                self.versions.is_empty() || is_rebuilt,
+                "its txid has changed unasked: {:?} to {txid}",
+                self.versions
+            );
+            self.versions.push(txid);
+        } else if !self.met_restore(facts) {
+            let known = self.txid.filter(|known| facts.dead_for(*known) == 0);
+            ensure!(known.is_none_or(|known| known == txid), "its txid has changed back unasked: {known:?} to {txid}");
+        }
+        self.is_accepted = true;
+        self.txid = Some(txid);
+        Ok(())
+    }
+
+    fn hear_failed(&mut self, facts: &Facts) -> Result<()> {
+        ensure!(self.dead_for(facts) >= FINAL, "it was refused, but one of {:?} may pay it", self.versions);
+        ensure!(self.met_restore(facts), "the node has double-spent its own withdrawal");
+        self.is_accepted = false;
+        self.txid = None;
+        Ok(())
+    }
+
+    /// A restored node cannot rebuild a withdrawal from the change of a transaction that it has lost. It may also spend a
+    /// lost transaction's coins again, and then the loser must wait until the winner is final.
+    fn is_excused(&self, asked: &Facts, facts: &Facts) -> bool {
+        let is_behind_lost_one = self.versions.iter().any(|txid| {
+            let mut parents = facts.tx(*txid).input.iter().map(|input| input.previous_output.txid);
+            parents.any(|parent| facts.forgotten.contains(&parent) && !asked.is_confirmed(parent))
+        });
+        let has_lost_its_coin = self.met_restore(facts) && self.dead_for(facts) > 0 && self.dead_for(asked) < FINAL;
+        self.txid.is_none() && is_behind_lost_one || has_lost_its_coin
+    }
+
+    /// Whether a restored backup has lacked the transaction that the key got from the node.
+    fn is_lost(&self, facts: &Facts) -> bool {
+        self.versions.first().is_some_and(|first| facts.forgotten.contains(first))
+    }
+
+    /// Whether a restored backup has lacked a version, or a transaction that has competed with one.
+    fn met_restore(&self, facts: &Facts) -> bool {
+        let is_forgotten = |txid: Txid| facts.forgotten.contains(&txid);
+        self.versions.iter().any(|txid| {
+            let mut competitors = facts.enemies(*txid).filter(|enemy| facts.dead_for(*enemy) < FINAL);
+            is_forgotten(*txid) || competitors.any(is_forgotten)
+        })
+    }
+
+    fn dead_for(&self, facts: &Facts) -> u32 {
+        self.versions.iter().map(|txid| facts.dead_for(*txid)).min().unwrap_or(0)
+    }
+
+    fn is_in(&self, facts: &Facts, txid: Txid) -> bool {
+        self.outputs.iter().all(|output| facts.tx(txid).output.contains(output))
+    }
+
+    fn amount_sat(&self) -> u64 {
+        self.payments.iter().map(|payment| payment.sat).sum()
+    }
+}
+
+fn payouts(facts: &Facts, txid: Txid) -> impl Iterator<Item = &TxOut> {
+    facts.tx(txid).output.iter().filter(|output| output.script_pubkey.is_p2wsh())
+}
+
+/// The size of the largest selection from this list that one block chain could contain.
+fn most_compatible(facts: &Facts, txids: &[Txid]) -> usize {
+    let Some((first, rest)) = txids.split_first() else { return 0 };
+    let compatible: Vec<_> = rest.iter().copied().filter(|other| !facts.conflict(*first, *other)).collect();
+    let with_first = 1 + most_compatible(facts, &compatible);
+    if compatible.len() == rest.len() { with_first } else { with_first.max(most_compatible(facts, rest)) }
+}

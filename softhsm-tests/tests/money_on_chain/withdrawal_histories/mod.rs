@@ -1,0 +1,67 @@
+//! A withdrawal is either refused before anything is signed, and then uses nothing, or it is paid exactly once. One
+//! command always speeds it up.
+//!
+//! A history is a list of [`steps`], random or scripted. The [`player`] takes them on a real deployment, and the [`judge`]
+//! checks every answer. A seed fixes the steps, but not the timing of the programs.
+//!
+//! `make histories ONLY=withdrawals` plays more and longer histories. Keep each finding as a script here.
+
+mod clients;
+mod facts;
+mod judge;
+mod network;
+mod player;
+mod reasons;
+mod steps;
+mod tap;
+
+use self::{
+    player::play,
+    steps::{BTC, Call, Payment, Rate, Step},
+};
+use super::seeds::for_each_seed;
+
+#[test]
+fn p2_random_withdrawals_are_refused_at_no_cost_or_paid_once() {
+    for_each_seed("withdrawals", async |seed, rounds| {
+        let (coins, steps) = steps::generate(seed, rounds);
+        play(&coins, &steps).await;
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn withdrawals_below_the_mempools_floor_use_none_of_the_cap() {
+    let too_cheap = Call::Withdraw(vec![Payment { payee: 0, sat: BTC / 5 }], Rate::Lowest);
+    let mut steps = vec![Step::Spike(10)];
+    steps.extend(vec![Step::Ask(vec![too_cheap], None); 5]);
+    steps.push(withdraw(1, BTC / 2));
+    play(&[BTC; 8], &steps).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_withdrawal_takes_other_coins_than_the_change_of_a_dropped_one() {
+    let coins = [vec![2 * BTC], vec![BTC / 100; 20]].concat();
+    play(&coins, &[withdraw(0, BTC / 10), Step::Spike(10), withdraw(1, BTC / 10)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_bump_pays_a_dropped_chain_and_the_doctor_names_it() {
+    let chain = [0, 1, 0].map(|payee| withdraw(payee, BTC / 100));
+    let steps = [&chain[..], &[Step::Spike(10), Step::Rescue], &chain, &[Step::Spike(40), Step::Doctor]].concat();
+    play(&[5 * BTC], &steps).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_withdrawal_gets_stuck_behind_a_payees_full_cluster() {
+    let fill = Step::PayeeSpends { pick: 0, count: usize::MAX, rate: Rate::Floor };
+    play(&[5 * BTC], &[withdraw(0, BTC / 100), fill, Step::Price(50), withdraw(1, BTC / 2)]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p2_a_withdrawal_that_the_database_and_the_mempool_have_lost_is_paid_once() {
+    play(&[BTC; 8], &[Step::BackUp, withdraw(0, BTC / 2), Step::Spike(10), Step::Restore]).await;
+}
+
+fn withdraw(payee: u32, sat: u64) -> Step {
+    Step::Ask(vec![Call::Withdraw(vec![Payment { payee, sat }], Rate::Price(0))], None)
+}

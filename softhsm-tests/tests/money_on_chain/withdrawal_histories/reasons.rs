@@ -1,0 +1,123 @@
+//! Confirms the reason of a refusal from the facts. A reason that is not listed here is a finding.
+//!
+//! The thresholds are those of `docs/reference/wallet.md`, and the sizes are upper bounds.
+
+use std::collections::BTreeSet;
+
+use bitcoin::{OutPoint, Txid};
+
+use super::{
+    clients::Request,
+    facts::{CAP, FEE_BUDGET, Facts},
+    steps::Payment,
+};
+
+const INPUT_VB: u64 = 69;
+const OUTPUT_VB: u64 = 43;
+/// A transaction with change, but without inputs and payments.
+const BASE_VB: u64 = 13 + OUTPUT_VB;
+/// The default of `rules.onchain_max_fee_rate_sat_per_vb`.
+const HIGHEST_RATE: u64 = 1000;
+
+pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
+    let (Request::Withdraw { rate, .. } | Request::Bump { rate, .. } | Request::Consolidate { rate }) = *request;
+    if why.contains("fee not met") && (rate as f64) < facts.floor {
+        return true;
+    }
+    if why.contains("onchain-fee") {
+        return facts.refused.iter().any(|tx| {
+            let fee_sat = facts.fee_sat(tx);
+            fee_sat > left_sat(facts, FEE_BUDGET) || fee_sat > HIGHEST_RATE * tx.vsize() as u64
+        });
+    }
+    match request {
+        Request::Withdraw { payments, .. } => is_true_of_withdrawal(facts, payments, rate, why),
+        Request::Bump { txid, chain, .. } => is_true_of_bump(facts, *txid, *chain, rate, why),
+        Request::Consolidate { .. } => false,
+    }
+}
+
+fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &str) -> bool {
+    let amount_sat: u64 = payments.iter().map(|payment| payment.sat).sum();
+    if why.contains("daily_orders_sat") {
+        return amount_sat > left_sat(facts, CAP);
+    }
+    let inputs = fewest_inputs(facts, amount_sat + rate * (BASE_VB + OUTPUT_VB * payments.len() as u64), rate);
+    if why.contains("change-unconfirmed") {
+        let has_change = facts.signed.iter().any(|txid| facts.is_open(*txid));
+        let has_replacement = facts.signed.iter().any(|txid| facts.is_open(*txid) && is_contested(facts, *txid));
+        let is_wasteful = |inputs: u64| has_replacement && inputs > 4 && inputs * INPUT_VB * rate > amount_sat / 100;
+        return has_change && inputs.is_none_or(is_wasteful);
+    }
+    lacks_money(why) && inputs.is_none()
+}
+
+fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str) -> bool {
+    let is_ours = |txid: &Txid| facts.signed.contains(txid);
+    let cluster =
+        facts.cluster(txid, |other| facts.mempool.contains(&other) || is_ours(&other) && facts.is_open(other));
+    if !chain && why.contains("--chain") && cluster.len() > 1 {
+        return true;
+    }
+    if why.contains("has replaced it") || why.contains("was replaced") {
+        return facts.enemies(txid).any(|enemy| facts.is_public(enemy));
+    }
+    let replaced: BTreeSet<Txid> =
+        if chain { cluster.iter().copied().filter(is_ours).collect() } else { [txid].into() };
+    if why.contains("must be at least") || why.contains("already pays") {
+        // BIP 125 demands 1 sat/vB more.
+        return fees_sat(facts, &replaced) + size_vb(facts, &replaced) >= rate * size_vb(facts, &replaced);
+    }
+    let is_kept = |coin: &OutPoint| !facts.spenders(*coin).iter().any(|spender| replaced.contains(spender));
+    let change = facts.coins.iter().filter(|(coin, _)| replaced.contains(&coin.txid) && is_kept(coin));
+    let further = free_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid));
+    let money_sat = change.map(|(_, sat)| *sat).chain(further.map(|(_, sat)| sat.saturating_sub(2 * rate * INPUT_VB)));
+    lacks_money(why) && money_sat.sum::<u64>() < rate * size_vb(facts, &cluster) + fees_sat(facts, &cluster)
+}
+
+pub fn lacks_money(why: &str) -> bool {
+    why.contains("the coins that may be spent have only")
+}
+
+/// How many coins pay `sat` in a transaction that bitcoind would surely take. Returns `None` if the wallet lacks them.
+fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
+    let (confirmed, change): (Vec<_>, Vec<_>) = free_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
+    let after_ancestors = |(coin, sat): (OutPoint, u64)| {
+        let cluster = facts.cluster(coin.txid, |other| facts.mempool.contains(&other));
+        let is_usable = cluster.len() < facts.cluster_limit && !is_contested(facts, coin.txid);
+        is_usable.then(|| sat.saturating_sub(rate * size_vb(facts, &facts.package(coin.txid))))
+    };
+    // Only one unconfirmed coin counts, because two would join their clusters.
+    let best_change = change.into_iter().filter_map(after_ancestors).max();
+    let mut values: Vec<u64> = confirmed.into_iter().map(|(_, sat)| sat).chain(best_change).collect();
+    values.sort_unstable();
+    let mut sum = 0;
+    (1..).zip(values.iter().rev()).find_map(|(count, value)| {
+        sum += value.saturating_sub(rate * INPUT_VB);
+        (sum >= sat).then_some(count)
+    })
+}
+
+/// The coins that bitcoind knows, and that no signed transaction can spend any more.
+fn free_coins(facts: &Facts) -> impl Iterator<Item = (OutPoint, u64)> {
+    facts.coins.iter().map(|(coin, sat)| (*coin, *sat)).filter(|(coin, _)| {
+        facts.is_public(coin.txid) && facts.spenders(*coin).iter().all(|spender| facts.dead_for(*spender) > 0)
+    })
+}
+
+/// Whether a miner could still take another version of the transaction, or of an ancestor.
+fn is_contested(facts: &Facts, txid: Txid) -> bool {
+    facts.enemies(txid).any(|enemy| facts.is_open(enemy))
+}
+
+fn left_sat(facts: &Facts, name: &str) -> u64 {
+    facts.limit(name).limit_sat.saturating_sub(facts.limit(name).used_sat)
+}
+
+fn size_vb<'a>(facts: &Facts, txids: impl IntoIterator<Item = &'a Txid>) -> u64 {
+    txids.into_iter().map(|txid| facts.tx(*txid).vsize() as u64).sum()
+}
+
+fn fees_sat(facts: &Facts, txids: &BTreeSet<Txid>) -> u64 {
+    txids.iter().map(|txid| facts.fee_sat(facts.tx(*txid))).sum()
+}
