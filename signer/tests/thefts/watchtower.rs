@@ -143,8 +143,26 @@ fn he_baits_the_watchtower_into_closing_channels_that_the_bound_has_no_room_for(
         live.evicts_claims = true;
         live.wait_until(expiry + 3);
         assert!(baits.iter().any(|of| live.world.closed(*of).is_some()), "it tries while the bound has room");
-        assert!(live.reserve_sat() + SMALL_BOUND / 20 >= BTC, "the reserve has {}sat left", live.reserve_sat());
+        // A split needs no budget. It makes a coin for each claim: 31 vB, and at worst an input of 68 vB.
+        let splits_sat = fees_of_splits_sat(&live.world);
+        let claims = 40 * baits.iter().filter(|of| live.world.closed(**of).is_some()).count() as u64;
+        assert!(splits_sat <= claims * 99 * 100, "splits for {claims} claims cost {splits_sat}sat");
+        let paid_sat = BTC - live.reserve_sat() - splits_sat;
+        assert!(paid_sat <= SMALL_BOUND / 20, "the reserve has paid {paid_sat}sat for closes");
     }
+}
+
+/// Adds up the fees of the confirmed transactions that spend only the reserve.
+fn fees_of_splits_sat(world: &World) -> u64 {
+    let reserve_value = |input: &TxIn| {
+        let coin = world.output(input.previous_output)?;
+        (*coin.script_pubkey == *world.keys.reserve().script()).then_some(coin.value)
+    };
+    let fees = world.mined.iter().filter_map(|(_, mined)| {
+        let spent = mined.input.iter().map(reserve_value).sum::<Option<Amount>>()?;
+        Some(spent - mined.output.iter().map(|output| output.value).sum::<Amount>())
+    });
+    fees.sum::<Amount>().to_sat()
 }
 
 /// His second-level transaction would only move the output, and the watchtower would take it from there.

@@ -115,7 +115,7 @@ impl World {
         assert!(transaction.output.iter().map(|output| output.value).sum::<Amount>() <= spent);
     }
 
-    pub(super) fn output(&self, outpoint: OutPoint) -> Option<&TxOut> {
+    pub fn output(&self, outpoint: OutPoint) -> Option<&TxOut> {
         let (_, parent) = self.mined.iter().find(|(_, mined)| mined.compute_txid() == outpoint.txid)?;
         parent.output.get(outpoint.vout as usize)
     }
