@@ -3,11 +3,16 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::{Deployment, Probe, Replica, Signer};
+use bitcoin::hashes::{Hash, sha256};
+use holdfast_local::{Deployment, Probe, Signer};
 use holdfast_proto::{
     error::Error,
     identity::Role,
-    signer::v1::{ApproveRequest, SignMessageRequest, SignedOrder, approve_request::What, signer_client::SignerClient},
+    orders,
+    pki::Issued,
+    signer::v1::{
+        ApproveRequest, Order, SignMessageRequest, SignedOrder, approve_request::What, signer_client::SignerClient,
+    },
     tls::{self, Credentials},
 };
 use serde_json::Value;
@@ -16,12 +21,15 @@ use tonic::{Request, transport::Channel};
 use crate::{PROMPT, Scene};
 
 const ANSWER: Duration = Duration::from_secs(10);
+const MESSAGE: &[u8] = b"I owe you a bitcoin";
 
 /// Asks signers for signatures with a replica's certificate.
 #[derive(Clone, Debug)]
 pub struct Asker {
     credentials: Credentials,
     term: u64,
+    /// The operator's order to sign [`MESSAGE`].
+    order: SignedOrder,
 }
 
 impl Scene {
@@ -34,7 +42,11 @@ impl Scene {
     /// Asks with the certificate and in the term of the present leader.
     pub async fn asker(&self) -> Result<Asker> {
         let (leader, _) = self.leader().await?;
-        Asker::new(leader, self.info().await?.term.unsigned_abs())
+        let load = |files: &Issued| Credentials::load(&files.certificate, &files.key, &files.ca);
+        let operator = load(self.operator().credentials())?;
+        let terms = Order { message_hash: sha256::Hash::hash(MESSAGE).to_byte_array().to_vec(), ..Default::default() };
+        let order = orders::sign_terms(&operator, &self.node_id().await?.serialize(), Duration::from_secs(600), terms)?;
+        Ok(Asker { credentials: load(leader.identity())?, term: self.info().await?.term.unsigned_abs(), order })
     }
 
     /// Waits until `signer` refuses the request by `rule`. Fails if it signs after a refusal was due.
@@ -106,15 +118,10 @@ pub fn check_journal(entries: &[Value], rules: &[&str]) -> Result<()> {
 }
 
 impl Asker {
-    pub fn new(replica: &Replica, term: u64) -> Result<Self> {
-        let identity = replica.identity();
-        Ok(Self { credentials: Credentials::load(&identity.certificate, &identity.key, &identity.ca)?, term })
-    }
-
     /// Asks for a signature with the node key. It proves that the node agrees to something, so no pause permits it.
     pub async fn ask(&self, signer: &Signer) -> Result<(), Error> {
-        let message = b"I owe you a bitcoin".to_vec();
-        let request = request(SignMessageRequest { term: self.term, message, order: None });
+        let request =
+            request(SignMessageRequest { term: self.term, message: MESSAGE.to_vec(), order: Some(self.order.clone()) });
         self.client(signer).await?.sign_message(request).await?;
         Ok(())
     }

@@ -10,7 +10,7 @@ use holdfast_proto::{
     node::v1::{self, node_client::NodeClient},
     tls::{self, Credentials},
 };
-use holdfast_softhsm_tests::{PROMPT, Scene, signers::Asker};
+use holdfast_softhsm_tests::{PROMPT, Scene};
 use tonic::Code;
 
 const AMOUNT_MSAT: u64 = 1_000_000;
@@ -69,7 +69,7 @@ async fn a_revoked_leader_is_replaced(scene: &Scene, one: &Signer, other: &Signe
     let mut stream = scene.stream().await.unwrap();
     stream.settles_after(scene, Instant::now()).await.unwrap();
     let (leader, _) = scene.leader().await.unwrap();
-    let leaders = Asker::new(leader, scene.info().await.unwrap().term.unsigned_abs()).unwrap();
+    let leaders = scene.asker().await.unwrap();
     let identity = leader.identity().identity.as_ref().unwrap().to_string();
 
     order(scene, one, &["revoke", &identity]).unwrap();
