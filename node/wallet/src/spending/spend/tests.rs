@@ -2,6 +2,7 @@
 
 mod chains;
 mod many_coins;
+mod rivals;
 mod taproot;
 
 use std::{collections::HashMap, sync::Arc};

@@ -1,0 +1,36 @@
+//! Withdrawals that compete with a transaction which a restored database has lost.
+
+use super::*;
+
+/// Builds a withdrawal of which the wallet keeps no record.
+fn forgotten(wallet: &Wallet, sat: u64, coins: &[OutPoint]) -> Transaction {
+    let tx = wallet.build_spend(&Spend { feerate: rate(9), ..spend(amount(sat), coins, 0) }).unwrap().unsigned_tx;
+    wallet.release_coins(coins);
+    tx
+}
+
+fn send_from(wallet: &Wallet, pays: Pays, coins: &[OutPoint]) -> Transaction {
+    sent(wallet, &wallet.build_spend(&spend(pays, coins, 0)).unwrap())
+}
+
+#[test]
+fn a_lost_original_pays_for_its_repeat_although_that_has_another_parent() {
+    let (wallet, coins) = funded(&[COIN; 2]);
+    let original = forgotten(&wallet, 150_000, &coins);
+    let parent = send_from(&wallet, amount(10_000), &coins[1..]);
+    let repeat = sent(&wallet, &wallet.build_spend_with(&spend(amount(150_000), &[], 0), coins[0]).unwrap());
+    mine(&wallet, vec![original.clone()]);
+    assert_eq!(wallet.substitute(repeat.compute_txid(), None), Some(original.compute_txid()));
+    assert_eq!(wallet.substitute(parent.compute_txid(), None), None);
+}
+
+#[test]
+fn a_parents_payment_does_not_count_for_a_child_that_sends_everything_to_the_same_address() {
+    let (wallet, coins) = funded(&[COIN]);
+    let bump = forgotten(&wallet, 10_000, &coins);
+    let parent = send_from(&wallet, amount(10_000), &coins);
+    let child = send_from(&wallet, Pays::Everything(stranger()), &[]);
+    mine(&wallet, vec![bump.clone()]);
+    assert_eq!(wallet.substitute(parent.compute_txid(), None), Some(bump.compute_txid()));
+    assert_eq!(wallet.substitute(child.compute_txid(), Some(stranger().as_script())), None);
+}
