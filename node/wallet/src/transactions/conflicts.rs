@@ -36,21 +36,29 @@ impl Wallet {
     /// Finds the transaction that has displaced this one, and makes its payments. `drains` is the script that received
     /// everything, if one did: its amount depends on the fee.
     ///
-    /// The substitute must also make the payments of the displaced ancestors. Otherwise, one output could count for two
-    /// equal withdrawals to the same address.
+    /// The substitute's outputs count for the displaced ancestors first. Otherwise, one output could count for two
+    /// withdrawals to the same address.
     pub fn substitute(&self, txid: Txid, drains: Option<&Script>) -> Option<Txid> {
         let wallet = &self.lock().wallet;
         let graph = wallet.tx_graph();
         let tx = graph.get_tx(txid)?;
         let if_displaced = |_, tx: Arc<Transaction>| wallet.get_tx(tx.compute_txid()).is_none().then_some(tx);
         let displaced: Vec<_> = graph.walk_ancestors(tx.clone(), if_displaced).chain([tx]).collect();
-        let owed = payments(wallet, &displaced);
+        let (ancestors, own) = displaced.split_at(displaced.len() - 1);
+        let (earlier, owed) = match payments(wallet, own) {
+            // Without a payee of its own, it shares the fate of its ancestors.
+            none if none.is_empty() => (none, payments(wallet, ancestors)),
+            owed => (payments(wallet, ancestors), owed),
+        };
         let pays_all = |rival: &Txid| {
             let Some(rival) = wallet.get_tx(*rival).map(|known| [known.tx_node.tx]) else { return false };
             let paid = payments(wallet, &rival);
+            let left = |output: &TxOut| {
+                paid.get(output).copied().unwrap_or(0).saturating_sub(earlier.get(output).copied().unwrap_or(0))
+            };
             let is_paid = |(output, count): (&TxOut, &usize)| match drains == Some(output.script_pubkey.as_script()) {
-                true => paid.keys().any(|other| other.script_pubkey == output.script_pubkey),
-                false => paid.get(output) >= Some(count),
+                true => paid.keys().any(|other| other.script_pubkey == output.script_pubkey && left(other) > 0),
+                false => left(output) >= *count,
             };
             owed.is_empty() == paid.is_empty() && owed.iter().all(is_paid)
         };
