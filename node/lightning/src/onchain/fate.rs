@@ -73,7 +73,13 @@ impl Onchain {
         let substitute = |txid: &Txid| self.wallet.substitute(*txid, self.drains(*txid).as_deref());
         match known.or_else(|| versions.iter().find_map(substitute)) {
             Some(txid) => Ok(txid),
-            None => survivor(&versions, &self.wallet.double_spent()),
+            None => survivor(&versions, &self.wallet.double_spent()).map_err(|failure| {
+                let Some(coin) = self.wallet.coin_of_rival(first) else { return failure };
+                Error::unavailable(format!(
+                    "a lost version of this withdrawal may still confirm: ask again once a transaction that spends \
+                     {coin} has {ANTI_REORG_DELAY} confirmations"
+                ))
+            }),
         }
     }
 

@@ -6,8 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use bitcoin::{Script, Transaction, TxOut, Txid};
+use bitcoin::{OutPoint, Script, Transaction, TxOut, Txid};
 use holdfast_model::KvKey;
+use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 use crate::{transactions::graph::Graph, wallet::Wallet};
 
@@ -79,6 +80,20 @@ impl Wallet {
         if let Err(error) = self.kv().write(CONTESTED, "", &txid.to_string(), Vec::new()) {
             tracing::error!(%error, "the commit buffer refused the record of a contested transaction");
         }
+    }
+
+    /// Returns a coin with which the unknown rival of a contested transaction may still confirm.
+    pub fn coin_of_rival(&self, txid: Txid) -> Option<OutPoint> {
+        let inner = self.lock();
+        let wallet = &inner.wallet;
+        let tx = wallet.tx_graph().get_tx(txid).filter(|_| inner.contested.contains(&txid))?;
+        let next_height = wallet.latest_checkpoint().height() + 1;
+        let is_final = |txid: &Txid| wallet.view().height(txid).is_some_and(|at| at + ANTI_REORG_DELAY <= next_height);
+        let is_gone = |coin: &OutPoint| {
+            wallet.tx_graph().outspends(*coin).iter().any(is_final)
+                || wallet.double_spent().get(&coin.txid).is_some_and(|lost| lost.confirmations >= ANTI_REORG_DELAY)
+        };
+        tx.input.iter().map(|input| input.previous_output).find(|coin| !is_gone(coin))
     }
 }
 

@@ -34,3 +34,19 @@ fn a_parents_payment_does_not_count_for_a_child_that_sends_everything_to_the_sam
     assert_eq!(wallet.substitute(parent.compute_txid(), None), Some(bump.compute_txid()));
     assert_eq!(wallet.substitute(child.compute_txid(), Some(stranger().as_script())), None);
 }
+
+#[test]
+fn a_lost_original_may_confirm_until_all_coins_of_its_repeat_are_gone() {
+    let (wallet, coins) = funded(&[COIN; 2]);
+    let other = forgotten(&wallet, 10_000, &coins[1..]);
+    let repeat = send_from(&wallet, amount(150_000), &coins).compute_txid();
+    assert_eq!(wallet.coin_of_rival(repeat), None);
+    wallet.mark_contested(repeat);
+    mine(&wallet, vec![other]);
+    mine(&wallet, vec![send_from(&wallet, amount(20_000), &coins[..1])]);
+    (0..4).for_each(|_| mine(&wallet, vec![]));
+    assert_eq!(wallet.double_spent()[&repeat].confirmations, 6);
+    assert_eq!(wallet.coin_of_rival(repeat), Some(coins[0]));
+    mine(&wallet, vec![]);
+    assert_eq!(wallet.coin_of_rival(repeat), None);
+}
