@@ -39,7 +39,7 @@ impl Onchain {
         if request.order.is_empty() && !key.is_empty() && restore.is_undecided() {
             return Err(Error::Internal(MAY_BE_LOST.into()));
         }
-        let outcome = self.calls.outcome_of_order(&request.order).await?;
+        let outcome = self.calls.outcome_of_order(&request.order).await.map_err(cannot_tell)?;
         match outcome.state() {
             OrderState::Unknown | OrderState::Unpaid if restore.may_lack_orders() => {
                 let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
@@ -62,7 +62,7 @@ impl Onchain {
         let outcome = match self.calls.outcome_of_order(&request.order).await {
             // Signers whose guard is behind cannot tell. They sign only for the cold wallet.
             Err(Error::Refused { .. }) if !is_restored => return Ok(None),
-            outcome => outcome?,
+            outcome => outcome.map_err(cannot_tell)?,
         };
         let Some((coin, signed)) = coin(&outcome).zip(Txid::from_slice(&outcome.txid).ok()) else {
             let has_paid = is_restored && outcome.state() == OrderState::CarriedOut;
@@ -114,6 +114,11 @@ impl Onchain {
 /// Turns an error on which a client may refund into one on which they must not.
 pub(super) fn no_denial(error: Error) -> Error {
     if is_denial(&error) { may_be_sent(format!("the node cannot replace it: {error}")) } else { error }
+}
+
+/// Signers that refuse to tell an order's outcome may still have signed for it.
+fn cannot_tell(error: Error) -> Error {
+    if is_denial(&error) { may_be_sent(format!("the signers cannot tell: {error}")) } else { error }
 }
 
 fn may_be_sent(why: impl Display) -> Error {
