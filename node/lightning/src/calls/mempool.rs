@@ -117,7 +117,8 @@ impl Mempool<'_> {
     }
 
     async fn ask(&self, tx: &Transaction, coins: &[TxOut]) -> Result<Sent, Error> {
-        self.bitcoind.would_accept_once_signed(tx, coins).await.map_err(unavailable)
+        // Each caller copies this large future, which would fill the stack of a debug build.
+        Box::pin(self.bitcoind.would_accept_once_signed(tx, coins)).await.map_err(unavailable)
     }
 
     async fn send(&self, tx: &Transaction) -> Result<Sent, Error> {

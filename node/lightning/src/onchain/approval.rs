@@ -102,7 +102,7 @@ impl Onchain {
                 Asked::Now(key) => {
                     this.gateways.must_not_be_revoked(token)?;
                     this.calls.must_sign()?;
-                    this.send_now(request, payees, key, token, Some(&waiting)).await.map(drop)
+                    Box::pin(this.send_now(request, payees, key, token, Some(&waiting))).await.map(drop)
                 }
                 // A leader of release d57b3a5 has sent it, or it was pending until just now.
                 Asked::Before(txid) => {
