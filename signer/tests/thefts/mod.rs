@@ -22,7 +22,7 @@
 //! - [`uncounted`]: losses of other days, and fractions of a satoshi; [`watchtower`]: disturbing the defence;
 //! - [`unchecked`]: risk that rises without a new outgoing HTLC; [`aftermath`]: costs after the hijack has ended;
 //! - [`rivals`]: claims that the thief has had signed, to keep the watchtower's out of the blocks; [`children`]: pinning those;
-//! - [`burns`]: pins that would cost a whole sweep to replace;
+//! - [`burns`]: pins that would cost a whole sweep to replace; [`spikes`]: honest batches that pay too little;
 //! - [`notes`]: outlasting or overwriting what the guard has noted; [`rescues`]: making a rescue miss money, or overpay;
 //! - [`coins`]: making coins that are dear to spend; [`overpaid`]: burning incoming HTLCs as fees;
 //! - [`excused`]: the fees and HTLCs that take no room in the bound; [`places`]: their own limits;
@@ -85,6 +85,7 @@ mod schemes;
 mod script;
 mod shortfalls;
 mod signers;
+mod spikes;
 mod stale;
 mod states;
 mod strangers;
