@@ -15,7 +15,7 @@ const RISING: u32 = 12;
 /// They reach the highest rate when this many are left.
 const PEAK: u32 = 2;
 /// A replacement pays this on top of the fees that it replaces: the highest default of `incrementalrelayfee`.
-const INCREMENT: FeeRate = FeeRate::from_sat_per_vb_u32(1);
+pub const INCREMENT: FeeRate = FeeRate::from_sat_per_vb_u32(1);
 
 /// The fee rate that should be enough within about an hour.
 pub fn estimate(bitcoind: &Bitcoind, network: Network, rules: &RulesConfig) -> Result<FeeRate, Error> {

@@ -5,17 +5,22 @@ use holdfast_proto::error::Error;
 
 use super::{
     Rescue, Scope,
-    bid::Bid,
+    bid::{Bid, INCREMENT, fee},
     channel::{Channel, HalfSigned},
     claims::{Claim, Key, sweep},
     coins::Funded,
-    outlook::{CHILD, COIN},
+    outlook::{CHILD, COIN, Outlook},
 };
 use crate::{
     bitcoind::Sent,
-    rules::bound::{
-        bids::{Fee, Input, Reservation, Spend, usual_rate},
-        watch::is_in_use,
+    rules::{
+        bound::{
+            Bound,
+            bids::{Fee, Input, Reservation, Spend, budget_msat, usual_rate},
+            watch::is_in_use,
+        },
+        notes::Tally,
+        spending::budget::noted_msat,
     },
 };
 
@@ -60,6 +65,36 @@ impl Rescue<'_> {
         sent.map(Some)
     }
 
+    /// Returns how many of the first `claims` a sweep needs, so that the rules let it outbid `rival_fees`. Returns `None` if
+    /// all are too few, or if there is no bound.
+    pub(super) fn fewest_payers(
+        &self,
+        claims: &[(&Channel, &Claim)],
+        rival_fees: Amount,
+        estimate: FeeRate,
+        outlook: &Outlook,
+    ) -> Option<usize> {
+        let bound = Bound::of(self.rules)?;
+        let left_msat = self
+            .guard
+            .look_first(|draft| budget_msat(draft, bound).saturating_sub(noted_msat(draft, &Tally::extra_fees())));
+        let (mut inputs, mut amount, mut budget) = (vec![], rival_fees, Amount::ZERO);
+        for &(channel, claim) in claims {
+            if !outlook.is_guard_away && self.may_sweep_with_budget(channel, claim) {
+                budget = Amount::from_sat(left_msat / 1000);
+            }
+            let input = self.input(channel, claim);
+            amount += fee(INCREMENT, input.weight);
+            inputs.push(input);
+            let spend = Spend::Sweep { inputs: inputs.clone(), height: outlook.height };
+            let replacement = Fee { amount, estimate, spend };
+            if replacement.check(self.rules, budget).is_some() {
+                return Some(inputs.len());
+            }
+        }
+        None
+    }
+
     pub(super) fn terms_of_close(&self, channel: &Channel, newest: &HalfSigned) -> Terms {
         let offered = newest.commitment.nondust_htlcs().iter().filter(|htlc| htlc.offered);
         let balance = Amount::from_sat(newest.commitment.to_broadcaster_value_sat());
@@ -77,9 +112,7 @@ impl Rescue<'_> {
 
     pub(super) fn terms_of_sweep(&self, claims: &[(&Channel, &Claim)], height: u32) -> Terms {
         let inputs = claims.iter().map(|(channel, claim)| self.input(channel, claim)).collect();
-        let may_use_budget = claims
-            .iter()
-            .any(|(channel, claim)| matches!(claim.key, Key::Revoked { .. }) || self.may_use_budget(channel));
+        let may_use_budget = claims.iter().any(|(channel, claim)| self.may_sweep_with_budget(channel, claim));
         Terms { spend: Spend::Sweep { inputs, height }, may_use_budget }
     }
 
@@ -92,6 +125,10 @@ impl Rescue<'_> {
             weight: sweep(&[claim], &self.home).weight(),
             matures_at: is_balance.then(|| claim.from + delay),
         }
+    }
+
+    fn may_sweep_with_budget(&self, channel: &Channel, claim: &Claim) -> bool {
+        matches!(claim.key, Key::Revoked { .. }) || self.may_use_budget(channel)
     }
 
     pub(super) fn may_use_budget(&self, channel: &Channel) -> bool {

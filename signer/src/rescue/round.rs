@@ -226,8 +226,12 @@ impl Rescue<'_> {
             let is_last_chance = |task: &Task| input(task).is_some_and(|input| input.is_last_chance(outlook.height));
             tasks.sort_by_cached_key(|task| Reverse((may_join(task), is_last_chance(task), task.worth)));
             let most_payers = tasks.partition_point(|task| may_join(task)).clamp(1, MOST_INPUTS);
+            let fewest_payers = match job(&tasks[..most_payers]).kind {
+                Kind::Sweep(claims) => self.fewest_payers(&claims, fees, estimate, outlook).unwrap_or(1),
+                _ => 1,
+            };
             let (mut payers, mut worth) = (0, Amount::ZERO);
-            while payers < most_payers && worth <= fees * 3 {
+            while payers < most_payers && (payers < fewest_payers || worth <= fees * 3) {
                 worth += tasks[payers].worth;
                 payers += 1;
             }
