@@ -1,6 +1,6 @@
 //! The thief pins a sweep, so that the watchtower or a rescue burns it as the fee of a replacement.
 
-use std::fs;
+use std::{fs, sync::Arc};
 
 use bitcoin::{Amount, FeeRate, Network, OutPoint, ScriptBuf, TxOut, consensus::encode::serialize_hex};
 use holdfast_signer::{
@@ -22,6 +22,7 @@ use super::{
         pins::{Claimable, his_coin, padding, pin, rival},
     },
 };
+use crate::guard_postgres::fresh;
 
 /// The watchtower's part of the bound.
 const BUDGET_SAT: u64 = BOUND / 20;
@@ -108,6 +109,29 @@ fn he_spreads_his_pins_over_several_sweeps() {
     let used_sat = budget_used_sat(&live.world);
     assert!((650_000..750_000).contains(&used_sat), "the budget shows {used_sat}sat");
     assert!((used_sat..used_sat + 2 * USUAL_SAT).contains(&burnt_sat), "{burnt_sat}sat are burnt");
+}
+
+/// With its guard, the watchtower outbids a pin of this size.
+#[test]
+fn he_pins_a_sweep_while_the_guard_cannot_count_a_bid() {
+    let postgres = fresh::postgres();
+    let mut world = as_installed();
+    world.while_stopped(|world| world.store = Arc::new(postgres.store()));
+    let probe = expired_probes(&mut world, 1, 20).remove(0);
+    let signed = world.signed_rival(&[probe]).unwrap();
+    let (node, client) = world.serve();
+    let pinned = pin(signed, outside(2), 700_000, MARKET);
+    node.lock().unwrap().coins.insert(outside(2), (his_coin(), 0));
+    node.lock().unwrap().mempool = pinned.clone();
+    drop(postgres);
+
+    let watchtower = world.signer().rescue(&client, Scope::Deadlines);
+    let feerate = FeeRate::from_sat_per_vb_u32(20);
+    let outlook = watchtower.look(&mut Chain::default(), feerate).unwrap();
+    let mut said = String::new();
+    let done = watchtower.carry_out(&outlook, feerate, |_, outcome| said += &outcome.to_string());
+    assert!(said.contains("without the guard"), "{done:?}: {said}");
+    assert!(node.lock().unwrap().mempool.contains(&pinned[0]));
 }
 
 /// A large parent keeps his rival out of the blocks. Its own rate is so high that bitcoind refuses the replacement.
