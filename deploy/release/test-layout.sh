@@ -169,11 +169,11 @@ add_fronts() {
 }
 
 rotate_on_every_machine() {
-  local payer host also
+  local payer host what
   for host in {db,guard}-3.example; do copy "$host" /etc/holdfast-postgres/etcd "$host" /srv/last-year; done
   while [ ! -e "$work/rotated" ]; do pay_both_ways; echo >>"$work/rounds"; done &
   payer=$!
-  for also in passwords passphrase certificates; do install_everywhere "--rotate authority,$also"; done
+  for what in authority,passwords authority authority,certificates; do install_everywhere "--rotate $what"; done
   touch "$work/rotated"
   wait $payer
   echo "$(($(wc -l <"$work/rounds") * 2)) payments during the rotations, and none failed"
