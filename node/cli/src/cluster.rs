@@ -197,6 +197,14 @@ impl Cluster {
         answer.map(Response::into_inner).map_err(|status| Failure::of_call(&status, endpoint))
     }
 
+    /// Asks the replica that has answered. Behind a load balancer, a new connection could reach another one.
+    pub async fn diagnose(&self, Seen { endpoint, answer }: &Seen) -> Result<v1::DiagnoseResponse, Failure> {
+        let call = async |mut c: Client| c.diagnose(v1::DiagnoseRequest {}).await;
+        let Ok(reached) = answer else { return self.on_one(endpoint, call).await };
+        let answer = self.wait_for(Call::Quick(None), endpoint, call(reached.client())).await?;
+        answer.map(Response::into_inner).map_err(|status| Failure::of_call(&status, endpoint))
+    }
+
     /// For the node's id and network. Asks only once, because a command may sign many orders.
     pub async fn info(&self) -> Result<&v1::GetInfoResponse, Failure> {
         let call = async |mut c: Client| c.get_info(v1::GetInfoRequest {}).await;

@@ -49,11 +49,10 @@ impl Doctor {
     async fn examine(self, cluster: &Cluster) -> Result<Output, Failure> {
         let mut report = Report::default();
         let mut has_leader = false;
-        for Seen { endpoint, answer } in cluster.look(false).await? {
+        for seen @ Seen { endpoint, answer } in &cluster.look(false).await? {
             let down =
                 if matches!(answer, Err(Problem::Certificate(_))) { &Check { remedy: RENEW, ..DOWN } } else { &DOWN };
-            let ask = cluster.on_one(&endpoint, async |mut c: Client| c.diagnose(v1::DiagnoseRequest {}).await);
-            match Asked::time(ask).await {
+            match Asked::time(cluster.diagnose(seen)).await {
                 (asked, Ok(answer)) => {
                     has_leader |= answer.leading;
                     report.add_replica(answer, asked);

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::{
-    cluster::{Call, Client, Cluster, Seen, pages},
+    cluster::{Call, Client, Cluster, pages},
     commands::{channel_backup, wallet},
     confirm,
     failure::Failure,
@@ -104,9 +104,8 @@ async fn working_leader(cluster: &Cluster) -> Result<v1::GetInfoResponse, Failur
     const DATABASE: &str = "if the database is lost, give the replicas its newest copy, or else a new, empty one";
     let info = cluster.on_leader(Call::Quick(None), async |mut c| c.get_info(v1::GetInfoRequest {}).await).await;
     let mut findings = Vec::new();
-    for Seen { endpoint, .. } in cluster.look(true).await?.iter().rev() {
-        let diagnose = async |mut c: Client| c.diagnose(v1::DiagnoseRequest {}).await;
-        if let Ok(answer) = cluster.on_one(endpoint, diagnose).await {
+    for seen in cluster.look(true).await?.iter().rev() {
+        if let Ok(answer) = cluster.diagnose(seen).await {
             findings = answer.findings;
             break;
         }
