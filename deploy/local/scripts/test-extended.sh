@@ -39,7 +39,7 @@ check packages package-test
 check layout layout-test
 check year "year-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check chart "helm-test FROM=$LAST_RELEASE" FROM PROGRAMS
-check stack aws-test
+check stack "aws-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check sealed 'sealed-test PROGRAMS='
 check crashes crashes SEEDS=100
 check liveness liveness MINUTES=2 SEED=$seed
@@ -148,8 +148,8 @@ lacks() {
       lacks_program charge-lnd HOLDFAST_CHARGE_LND
       [ -f "${HOLDFAST_RTL:-}" ] || echo "Ride The Lightning's rtl.js in HOLDFAST_RTL" ;;
     upgrades) [ -n "${PROGRAMS:-}" ] || lacks_release ;;
-    long | chaos | day | packages | layout | stack) lacks_root ;;
-    year) lacks_root; lacks_release ;;
+    long | chaos | day | packages | layout) lacks_root ;;
+    year | stack) lacks_root; lacks_release ;;
     chart) lacks_root; lacks_release; lacks_x86 ;;
     sealed) lacks_root; lacks_x86 ;;
   esac
