@@ -7,7 +7,7 @@ use std::{
 };
 
 use anyhow::Result;
-use bitcoin::{OutPoint, Transaction, Txid};
+use bitcoin::{OutPoint, Transaction, TxOut, Txid};
 use holdfast_local::Deployment;
 use holdfast_proto::{
     identity::Role,
@@ -124,6 +124,11 @@ impl Facts {
         &self.known[&txid].tx
     }
 
+    /// The outputs that leave the wallet.
+    pub fn payouts(&self, txid: Txid) -> impl Iterator<Item = &TxOut> {
+        self.tx(txid).output.iter().filter(|output| output.script_pubkey.is_p2wsh())
+    }
+
     pub fn limit(&self, name: &str) -> &Limit {
         self.limits.iter().find(|limit| limit.name == name).unwrap_or_else(|| panic!("the signer has no limit {name}"))
     }
@@ -143,6 +148,11 @@ impl Facts {
 
     pub fn confirmations(&self, txid: Txid) -> u32 {
         self.heights.get(&txid).map_or(0, |height| self.tip + 1 - height)
+    }
+
+    /// Whether `one` was signed before `other`.
+    pub fn is_older(&self, one: Txid, other: Txid) -> bool {
+        self.signed.iter().take_while(|txid| **txid != other).any(|txid| *txid == one)
     }
 
     pub fn is_confirmed(&self, txid: Txid) -> bool {
@@ -166,7 +176,12 @@ impl Facts {
 
     /// The transactions that share an input with this one, or with one of its ancestors.
     pub fn enemies(&self, txid: Txid) -> impl Iterator<Item = Txid> {
-        self.known[&txid].lineage.iter().filter_map(|member| self.rivals.get(member)).flatten().copied()
+        self.known[&txid].lineage.iter().flat_map(|member| self.rivals(*member))
+    }
+
+    /// The transactions that share an input with this one.
+    pub fn rivals(&self, txid: Txid) -> impl Iterator<Item = Txid> {
+        self.rivals.get(&txid).into_iter().flatten().copied()
     }
 
     /// Whether no block chain can contain both.

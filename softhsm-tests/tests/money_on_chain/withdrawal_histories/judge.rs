@@ -5,7 +5,7 @@
 //! 3. no txid changes unless somebody has asked for that;
 //! 4. no signed transactions that can confirm together pay more than was ordered.
 //!
-//! Only a restore excuses an unpaid withdrawal: see [`Withdrawal::is_excused`].
+//! [`Withdrawal::is_excused`] and [`reasons::is_exception`] list the exceptions to the second demand.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -68,20 +68,19 @@ impl Judge {
     }
 
     /// Demands that every accepted withdrawal has confirmed. `asked` are the facts at the clients' last repeat.
-    pub fn check_paid(&self, asked: &Facts, facts: &Facts, unaffordable: &[Txid]) -> Result<()> {
+    pub fn check_paid(&self, asked: &Facts, facts: &Facts, unbumpable: &[Txid]) -> Result<()> {
         let mut owed = Vec::new();
         for (key, it) in self.withdrawals.iter().enumerate().filter(|(_, it)| it.is_accepted) {
             if it.is_paid(facts) {
                 owed.extend(&it.outputs);
             } else {
-                let is_excused =
-                    it.is_excused(asked, facts) || it.txid.is_some_and(|txid| unaffordable.contains(&txid));
+                let is_excused = it.is_excused(asked, facts) || it.txid.is_some_and(|txid| unbumpable.contains(&txid));
                 ensure!(is_excused, "withdrawal {key} has a txid and no money: {:?}", it.versions);
                 println!("          withdrawal {key} is unpaid, and an exception applies");
             }
         }
         let confirmed = facts.signed.iter().filter(|txid| facts.is_confirmed(**txid));
-        let mut paid: Vec<_> = confirmed.flat_map(|txid| payouts(facts, *txid)).collect();
+        let mut paid: Vec<_> = confirmed.flat_map(|txid| facts.payouts(*txid)).collect();
         owed.sort();
         paid.sort();
         let amounts = |outputs: &[&TxOut]| outputs.iter().map(|output| output.value.to_sat()).collect::<Vec<_>>();
@@ -143,7 +142,7 @@ impl Judge {
     fn check_orders(&self, facts: &Facts) -> Result<()> {
         let mut payers: BTreeMap<&TxOut, Vec<Txid>> = BTreeMap::new();
         for txid in facts.signed.iter().filter(|txid| facts.dead_for(**txid) < FINAL) {
-            payouts(facts, *txid).for_each(|output| payers.entry(output).or_default().push(*txid));
+            facts.payouts(*txid).for_each(|output| payers.entry(output).or_default().push(*txid));
         }
         for (output, payers) in payers {
             let ordered = self.withdrawals.iter().filter(|it| it.is_accepted && it.outputs.contains(output)).count();
@@ -217,6 +216,14 @@ impl Withdrawal {
                 "its txid has changed unasked: {:?} to {txid}",
                 self.versions
             );
+            // The node must not let a new customer's money depend on a race between two versions of an older payment.
+            for ancestor in facts.package(txid).into_iter().filter(|ancestor| *ancestor != txid && !is_rebuilt) {
+                let is_original = |rival: Txid| {
+                    let shares_payment = facts.payouts(rival).any(|paid| facts.tx(ancestor).output.contains(paid));
+                    shares_payment && facts.is_open(rival) && facts.is_older(rival, ancestor)
+                };
+                ensure!(!facts.rivals(ancestor).any(is_original), "it spends the change of the replacement {ancestor}");
+            }
             self.versions.push(txid);
         } else if !self.met_restore(facts) {
             let known = self.txid.filter(|known| facts.dead_for(*known) == 0);
@@ -235,15 +242,16 @@ impl Withdrawal {
         Ok(())
     }
 
-    /// A restored node cannot rebuild a withdrawal from the change of a transaction that it has lost. It may also spend a
-    /// lost transaction's coins again, and then the loser must wait until the winner is final.
+    /// A restored node can rebuild a lost withdrawal only from its coin, which may be stuck or replaced change, or taken by
+    /// now. If two withdrawals compete for such a coin, the loser must wait until the winner is final.
     fn is_excused(&self, asked: &Facts, facts: &Facts) -> bool {
-        let is_behind_lost_one = self.versions.iter().any(|txid| {
+        let lacks_coin = self.versions.iter().any(|txid| {
             let mut parents = facts.tx(*txid).input.iter().map(|input| input.previous_output.txid);
-            parents.any(|parent| facts.forgotten.contains(&parent) && !asked.is_confirmed(parent))
+            let is_taken = facts.rivals(*txid).any(|rival| facts.is_open(rival) && !self.is_in(facts, rival));
+            is_taken || parents.any(|parent| !asked.is_confirmed(parent))
         });
         let has_lost_its_coin = self.met_restore(facts) && self.dead_for(facts) > 0 && self.dead_for(asked) < FINAL;
-        self.txid.is_none() && is_behind_lost_one || has_lost_its_coin
+        self.txid.is_none() && lacks_coin || has_lost_its_coin
     }
 
     /// Whether a restored backup has lacked the transaction that the key got from the node.
@@ -271,10 +279,6 @@ impl Withdrawal {
     fn amount_sat(&self) -> u64 {
         self.payments.iter().map(|payment| payment.sat).sum()
     }
-}
-
-fn payouts(facts: &Facts, txid: Txid) -> impl Iterator<Item = &TxOut> {
-    facts.tx(txid).output.iter().filter(|output| output.script_pubkey.is_p2wsh())
 }
 
 /// The size of the largest selection from this list that one block chain could contain.

@@ -62,6 +62,13 @@ async fn p2_a_withdrawal_that_the_database_and_the_mempool_have_lost_is_paid_onc
     play(&[BTC; 8], &[Step::BackUp, withdraw(0, BTC / 2), Step::Spike(10), Step::Restore]).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p2_no_withdrawal_builds_on_a_merge_whose_originals_a_restore_has_lost() {
+    let merge = Step::Ask(vec![Call::Bump { pick: 0, chain: true, rate: Rate::Price(5) }], None);
+    let [first, second, third] = [0, 1, 2].map(|payee| withdraw(payee, BTC / 100));
+    play(&[BTC], &[Step::BackUp, first, second, merge, Step::Restore, third, Step::MineOld { pick: 0 }]).await;
+}
+
 fn withdraw(payee: u32, sat: u64) -> Step {
     Step::Ask(vec![Call::Withdraw(vec![Payment { payee, sat }], Rate::Price(0))], None)
 }

@@ -21,6 +21,9 @@ use serde_json::json;
 
 use super::steps::{Payment, Rate};
 
+/// How Bitcoin Core rejects one connected transaction too many, since version 31 and before.
+pub const CLUSTER_FULL: [&str; 2] = ["too-large-cluster", "too-long-mempool-chain"];
+
 const STRANGERS: u32 = 100;
 const STRANGERS_COIN: Amount = Amount::from_sat(1_000_000);
 /// A script's stack may have 1,000 items.
@@ -100,7 +103,7 @@ impl<'a> Network<'a> {
         while chain.len() < count
             && let Some(tx) = spend(coin, witness.clone(), output.clone(), self.rate(rate))
             // The last reason means that the node has just broadcast another version of the withdrawal again.
-            && self.offer(&tx, &["too-large-cluster", "too-long-mempool-chain", "missingorspent"]).await?
+            && self.offer(&tx, &[&CLUSTER_FULL[..], &["missingorspent"]].concat()).await?
         {
             coin = OutPoint::new(tx.compute_txid(), 0);
             output = tx.output[0].clone();

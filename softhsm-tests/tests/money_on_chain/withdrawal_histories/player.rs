@@ -14,7 +14,7 @@ use super::{
     facts::{FINAL, Facts},
     judge::{Judge, Withdrawal},
     network::Network,
-    reasons::lacks_money,
+    reasons::is_exception,
     steps::{Call, Fault, Moment, Rate, Step},
     tap::Tap,
 };
@@ -319,32 +319,35 @@ impl<'a> Player<'a> {
     }
 
     async fn rescue(&mut self) -> Result<()> {
-        let mut unaffordable = Vec::new();
+        let mut unbumpable = Vec::new();
         let has_debts = !self.keys(is_owed).is_empty();
         if has_debts {
             self.mine(1).await?;
         }
         let asked = self.facts.clone();
         self.repeat_all(Rate::Price(0), is_owed).await?;
+        // What a repeat has just rebuilt pays the price, unless it has a parent.
+        let mut stuck = self.facts.signed.clone();
+        stuck.retain(|txid| asked.signed.contains(txid) || self.facts.package(*txid).len() > 1);
         for key in self.keys(is_owed) {
-            // A newer transaction comes from this rescue, and must need no second command.
-            let Some(txid) = self.judge.withdrawals[key].txid.filter(|txid| asked.signed.contains(txid)) else {
-                continue;
-            };
+            let Some(txid) = self.judge.withdrawals[key].txid.filter(|txid| stuck.contains(txid)) else { continue };
+            // The other withdrawals of its chain must need no second command.
+            let chain = self.facts.cluster(txid, |other| self.facts.is_open(other));
+            stuck.retain(|other| !chain.contains(other));
             let bump = Request::Bump { txid, chain: true, rate: self.network.rate(Rate::Price(2)) };
             let mut refusal = self.ask(vec![bump.clone()], None).await?;
             if refusal.as_ref().is_some_and(|why| self.clients.grant_pass(why)) {
                 refusal = self.ask(vec![bump], None).await?;
                 ensure!(refusal.is_none(), "the pass has not helped: {refusal:?}");
             }
-            if refusal.is_some_and(|why| lacks_money(&why)) {
-                unaffordable.push(txid);
+            if refusal.is_some_and(|why| is_exception(&why)) {
+                unbumpable.push(txid);
             }
         }
         if has_debts {
             self.mine(1).await?;
         }
-        self.judge.check_paid(&asked, &self.facts, &unaffordable)
+        self.judge.check_paid(&asked, &self.facts, &unbumpable)
     }
 
     fn tell(&self, what: &str) {

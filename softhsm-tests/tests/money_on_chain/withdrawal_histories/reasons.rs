@@ -8,7 +8,8 @@ use bitcoin::{OutPoint, Txid};
 
 use super::{
     clients::Request,
-    facts::{CAP, FEE_BUDGET, Facts},
+    facts::{CAP, FEE_BUDGET, FINAL, Facts},
+    network::CLUSTER_FULL,
     steps::Payment,
 };
 
@@ -62,8 +63,12 @@ fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str)
     if why.contains("has replaced it") || why.contains("was replaced") {
         return facts.enemies(txid).any(|enemy| facts.is_public(enemy));
     }
+    let needs_child = is_lost_merge(facts, txid);
+    if needs_child && is_cluster_full(why) {
+        return cluster.len() >= facts.cluster_limit;
+    }
     let replaced: BTreeSet<Txid> =
-        if chain { cluster.iter().copied().filter(is_ours).collect() } else { [txid].into() };
+        if chain || needs_child { cluster.iter().copied().filter(is_ours).collect() } else { [txid].into() };
     if why.contains("must be at least") || why.contains("already pays") {
         // BIP 125 demands 1 sat/vB more.
         return fees_sat(facts, &replaced) + size_vb(facts, &replaced) >= rate * size_vb(facts, &replaced);
@@ -75,7 +80,25 @@ fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str)
     lacks_money(why) && money_sat.sum::<u64>() < rate * size_vb(facts, &cluster) + fees_sat(facts, &cluster)
 }
 
-pub fn lacks_money(why: &str) -> bool {
+/// Whether a bump's refusal, if it is true, is an exception to "one command always speeds it up".
+pub fn is_exception(why: &str) -> bool {
+    lacks_money(why) || is_cluster_full(why)
+}
+
+/// Whether a restore has lost a merge together with an original. The signer would need that to sign a replacement.
+fn is_lost_merge(facts: &Facts, txid: Txid) -> bool {
+    let is_original = |old: &Txid| {
+        let payouts = facts.payouts(*old).count();
+        facts.is_open(*old) && facts.conflict(*old, txid) && payouts < facts.payouts(txid).count()
+    };
+    facts.forgotten.contains(&txid) && facts.forgotten.iter().any(is_original)
+}
+
+fn is_cluster_full(why: &str) -> bool {
+    CLUSTER_FULL.iter().any(|reason| why.contains(reason))
+}
+
+fn lacks_money(why: &str) -> bool {
     why.contains("the coins that may be spent have only")
 }
 
@@ -105,9 +128,12 @@ fn free_coins(facts: &Facts) -> impl Iterator<Item = (OutPoint, u64)> {
     })
 }
 
-/// Whether a miner could still take another version of the transaction, or of an ancestor.
+/// Whether another version of the transaction, or of an unconfirmed ancestor, may yet confirm. A restored node cannot
+/// rule that out for those that it has forgotten.
 fn is_contested(facts: &Facts, txid: Txid) -> bool {
-    facts.enemies(txid).any(|enemy| facts.is_open(enemy))
+    facts.package(txid).into_iter().any(|member| {
+        facts.forgotten.contains(&member) || facts.rivals(member).any(|rival| facts.dead_for(rival) < FINAL)
+    })
 }
 
 fn left_sat(facts: &Facts, name: &str) -> u64 {

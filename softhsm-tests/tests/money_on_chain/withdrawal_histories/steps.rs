@@ -95,9 +95,16 @@ pub enum Fault {
 pub fn generate(seed: u64, rounds: u64) -> (Vec<u64>, Vec<Step>) {
     let mut generator = Generator { rng: Rng::with_seed(seed), payments: Vec::new() };
     let coins = generator.coins(seed);
+    let mut steps = Vec::new();
     // Short histories are more likely, because each tries another wallet.
-    let rounds = generator.rng.u64(1..=rounds).min(generator.rng.u64(1..=rounds));
-    (coins, (0..rounds).flat_map(|_| generator.round()).collect())
+    for _ in 0..generator.rng.u64(1..=rounds).min(generator.rng.u64(1..=rounds)) {
+        // CI plays one round, and has scripts for the losses.
+        if rounds > 1 {
+            steps.extend(generator.loss());
+        }
+        steps.extend(generator.round());
+    }
+    (coins, steps)
 }
 
 struct Generator {
@@ -156,6 +163,23 @@ impl Generator {
             steps.push(Step::Calm);
         }
         steps
+    }
+
+    /// A backup returns while a chain and its replacement are unconfirmed. A round seldom gets there by chance.
+    fn loss(&mut self) -> Vec<Step> {
+        let mut steps: Vec<_> =
+            (0..self.rng.u32(1..4)).map(|_| Step::Ask(vec![self.withdrawal(Rate::Floor)], None)).collect();
+        steps.push(Step::Ask(vec![Call::Bump { pick: self.pick(), chain: true, rate: Rate::Price(1) }], None));
+        steps.insert(self.rng.usize(..steps.len()), Step::BackUp);
+        let mut trouble = vec![
+            Step::Restore,
+            if self.rng.bool() { Step::Spike(self.rng.u64(10..30)) } else { Step::Price(20) },
+            Step::PayeeSpends { pick: self.pick(), count: self.rng.usize(..100), rate: Rate::Floor },
+            Step::MineOld { pick: self.pick() },
+            Step::Ask(vec![self.withdrawal(Rate::Floor)], None),
+        ];
+        self.rng.shuffle(&mut trouble);
+        [steps, trouble, vec![Step::Rescue, Step::Calm]].concat()
     }
 
     fn ask(&mut self, calls: Vec<Call>) -> Step {
