@@ -31,7 +31,13 @@ impl Wallet {
         let mut inner = self.lock();
         let is_new = inner.wallet.tx_graph().get_tx(tx.compute_txid()).is_none();
         if is_new && tx.input.iter().all(|input| is_ours(&inner, input)) {
+            // The mempool can show a new funding before its broadcast has returned.
+            let is_promised = tx.input.iter().all(|input| inner.wallet.is_outpoint_locked(input.previous_output));
             drop(inner);
+            if !is_promised {
+                // It may be a replacement whose original is lost too.
+                self.mark_contested(tx.compute_txid());
+            }
             return self.saw_unconfirmed(tx);
         }
         self.deposited(&mut inner, |deposits, address| deposits.saw(tx, address));
