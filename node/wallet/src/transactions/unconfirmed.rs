@@ -6,6 +6,7 @@ use std::{
 };
 
 use bitcoin::{Amount, FeeRate, Transaction, Txid, Weight};
+use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 use crate::transactions::graph::Graph;
 
@@ -63,7 +64,10 @@ impl<'a> Unconfirmed<'a> {
         let is_ours = |input: &bitcoin::TxIn| {
             graph.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(&spent.script_pubkey))
         };
-        let is_firm = |tx: &Transaction| tx.input.iter().all(is_ours) && graph.direct_conflicts(tx).next().is_none();
+        let has_lost = |(_, rival): (usize, Txid)| {
+            self.wallet.double_spent().get(&rival).is_some_and(|lost| lost.confirmations >= ANTI_REORG_DELAY)
+        };
+        let is_firm = |tx: &Transaction| tx.input.iter().all(is_ours) && graph.direct_conflicts(tx).all(has_lost);
         self.with_ancestors([txid]).iter().all(|txid| is_firm(&self.transactions[txid]))
     }
 

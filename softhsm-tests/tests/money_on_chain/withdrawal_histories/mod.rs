@@ -64,9 +64,20 @@ async fn p2_a_withdrawal_that_the_database_and_the_mempool_have_lost_is_paid_onc
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p2_no_withdrawal_builds_on_a_merge_whose_originals_a_restore_has_lost() {
-    let merge = Step::Ask(vec![Call::Bump { pick: 0, chain: true, rate: Rate::Price(5) }], None);
     let [first, second, third] = [0, 1, 2].map(|payee| withdraw(payee, BTC / 100));
-    play(&[BTC], &[Step::BackUp, first, second, merge, Step::Restore, third, Step::MineOld { pick: 0 }]).await;
+    play(&[BTC], &[Step::BackUp, first, second, merge(), Step::Restore, third, Step::MineOld { pick: 0 }]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_chain_resumes_and_grows_after_its_first_withdrawal_has_beaten_the_merge() {
+    // The second needs both coins, and so shares an input with the merge.
+    let [first, second, third] = [6, 12, 1].map(|size| withdraw(0, size * BTC / 100));
+    let steps = [first, second, merge(), Step::MineOld { pick: 0 }, Step::Price(20), Step::Mine(6), third];
+    play(&[BTC / 10; 2], &steps).await;
+}
+
+fn merge() -> Step {
+    Step::Ask(vec![Call::Bump { pick: 0, chain: true, rate: Rate::Price(5) }], None)
 }
 
 fn withdraw(payee: u32, sat: u64) -> Step {
