@@ -40,7 +40,7 @@ pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
 
 fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &str) -> bool {
     let amount_sat: u64 = payments.iter().map(|payment| payment.sat).sum();
-    if why.contains("daily_orders_sat") {
+    if why.contains("daily_orders_sat") || why.contains("may still order today") {
         return amount_sat > left_sat(facts, CAP);
     }
     let inputs = fewest_inputs(facts, amount_sat + rate * (BASE_VB + OUTPUT_VB * payments.len() as u64), rate);
