@@ -260,7 +260,7 @@ mod tests {
         lost.saw_unconfirmed(&sent);
         assert!(restored.is_affected_by(&sent));
         restored.saw_in_mempool(&sent);
-        assert_eq!(restored.balance(), lost.balance());
-        assert!(restored.balance().spendable_sat < 20_000);
+        assert_eq!(restored.balance().pending_sat, lost.balance().pending_sat);
+        assert_eq!(restored.balance().spendable_sat, 0, "its coin is spent, and a lost original may void its change");
     }
 }
