@@ -86,6 +86,8 @@ const ADVICE: &[(&str, &str)] = &[
     ),
     ("--network", "leave it out: the node knows its network, and `--config` chooses another node"),
     ("--sat_per_vbyte", "use `--fee-rate`"),
+    ("--conf_target", "give `--fee-rate` the rate that `holdfast wallet quote --blocks 6` prints for your target"),
+    ("--funding_txid --output_index", "name the channel by its funding outpoint, as TXID:INDEX"),
     ("--fee_limit", "use `--max-fee`"),
 ];
 

@@ -146,6 +146,21 @@ impl FromStr for PaymentName {
     }
 }
 
+/// A transaction's id, alone or as part of an outpoint.
+#[derive(Clone, Debug)]
+pub struct TransactionName(pub String);
+
+impl FromStr for TransactionName {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        match pasted(text).parse::<OutPoint>() {
+            Ok(outpoint) => Ok(Self(outpoint.txid.to_string())),
+            Err(_) => text.parse().map(|Hex32(txid)| Self(txid)),
+        }
+    }
+}
+
 /// Reads the beginning of an id, with or without the ellipsis that a table adds.
 fn prefix(text: &str) -> Option<String> {
     let digits = pasted(text).trim_end_matches(['…', '.']);
@@ -158,5 +173,19 @@ fn only(mut ids: BTreeSet<String>, kind: &str, name: &str, hint: &str) -> Result
         Some(id) if ids.is_empty() => Ok(id),
         Some(_) => Err(Failure::new(Exit::Data, format!("more than one {kind} matches {name}: give the whole id"))),
         None => Err(Failure::new(Exit::Data, format!("no {kind} matches {name}")).hint(hint)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_outpoint_names_its_transaction() {
+        let txid = "0123abcd".repeat(8);
+        for text in [txid.clone(), format!("{txid}:1")] {
+            assert_eq!(text.parse::<TransactionName>().unwrap().0, txid);
+        }
+        assert!(format!("{txid}:").parse::<TransactionName>().is_err());
     }
 }

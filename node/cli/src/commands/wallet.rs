@@ -23,10 +23,11 @@ use crate::{
     failure::Failure,
     idempotency::Once,
     lookup::{self, wrong_payee},
+    names::TransactionName,
     orders::{self, LIFETIME, terms},
     output::Output,
     shown::{self, fields, table},
-    values::{Amount, FeeRate, Hex32},
+    values::{Amount, FeeRate},
 };
 
 #[derive(Debug, clap::Subcommand)]
@@ -109,8 +110,8 @@ pub enum Command {
     },
     /// Raise the fee of an unconfirmed transaction
     Bump {
-        /// The transaction's id
-        txid: Hex32,
+        /// The transaction's id, or one of its outpoints
+        txid: TransactionName,
         /// Fee rate to reach
         #[arg(long, value_name = "SAT/VB")]
         fee_rate: FeeRate,
@@ -268,7 +269,7 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             }
             send(cluster, address, Sum::All { most_sat: most }, vec![], how).await
         }
-        Command::Bump { txid: Hex32(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), chain, once } => {
+        Command::Bump { txid: TransactionName(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), chain, once } => {
             let key = once.key()?;
             let fee = terms::once(&key.to_string(), terms::fee(fee_rate_sat_per_vb));
             let order = orders::sign_terms(cluster, Some(fee), LIFETIME).await?;

@@ -59,10 +59,16 @@ impl Onchain {
         let turn = self.turn().await;
         self.calls.show_optional_order(&request.order).await?;
         if !self.wallet.knows(txid) {
-            return Err(Error::NotFound(format!(
-                "the wallet has no transaction {txid}, or another one has replaced it. A force-close is none of the \
-                 wallet's: the node chooses its fee"
-            )));
+            let newest = versions(&self.kv, txid).filter(|later| self.wallet.knows(*later)).last();
+            return Err(Error::NotFound(match newest {
+                Some(newest) => {
+                    format!("the wallet has no transaction {txid}, because {newest} has replaced it: bump that")
+                }
+                None => format!(
+                    "the wallet has no transaction {txid}, or another one has replaced it. Only its sender can bump a \
+                     deposit, and the node chooses the fee of a force-close"
+                ),
+            }));
         }
         block_in_place(|| self.calls.queue().with_state(|_| self.adopt_replacement(txid)));
         let (coins, details) = match request.chain && self.is_send(txid) {
