@@ -63,6 +63,21 @@ pub fn judge_secret(books: &mut dyn Books, start: &ChannelsAtStart, keys_id: [u8
     is_proof
 }
 
+/// Judges that a block has closed the channel with the commitment `number`, of either side. Returns whether that is a proof.
+///
+/// Spending the funding takes our signature, so only a newer guard can have allowed a commitment that this one does not know.
+/// That holds only if the signer has seen the funding: a peer could otherwise name any coin of their own.
+pub fn judge_close(books: &mut dyn Books, start: &ChannelsAtStart, keys_id: [u8; 32], number: u64) -> bool {
+    let channel = books.channel(&keys_id);
+    let newest = channel.counterparty.newest.max(channel.holder.newest);
+    let is_proof = channel.sightings.funded.is_some() && !channel.lost && Some(number) > newest;
+    if is_proof {
+        mark_lost(books, keys_id);
+        hold(books, start);
+    }
+    is_proof
+}
+
 /// Holds the node, unless it is held already.
 pub fn hold(books: &mut dyn Books, start: &ChannelsAtStart) {
     let known = recorded(books);

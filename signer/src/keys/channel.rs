@@ -17,8 +17,9 @@ use lightning::{
             BuiltCommitmentTransaction, ChannelPublicKeys, ChannelTransactionParameters, ClosingTransaction,
             CommitmentTransaction, CounterpartyChannelTransactionParameters, DirectedChannelTransactionParameters,
             HTLCOutputInCommitment, TxCreationKeys, build_commitment_secret, build_htlc_transaction,
-            derive_private_key, derive_private_revocation_key, get_htlc_redeemscript, get_keyed_anchor_redeemscript,
-            get_revokeable_redeemscript, htlc_success_tx_weight, htlc_timeout_tx_weight, make_funding_redeemscript,
+            derive_private_key, derive_private_revocation_key, get_commitment_transaction_number_obscure_factor,
+            get_htlc_redeemscript, get_keyed_anchor_redeemscript, get_revokeable_redeemscript, htlc_success_tx_weight,
+            htlc_timeout_tx_weight, make_funding_redeemscript,
         },
         channel_keys::{DelayedPaymentBasepoint, HtlcBasepoint, RevocationBasepoint},
         msgs::UnsignedChannelAnnouncement,
@@ -341,6 +342,21 @@ pub fn funding_output(parameters: &ChannelTransactionParameters) -> Result<TxOut
         value: Amount::from_sat(parameters.channel_value_satoshis),
         script_pubkey: make_funding_redeemscript(keys.0, keys.1).to_p2wsh(),
     })
+}
+
+/// Reads the number of the commitment that spends the channel's funding. Returns `None` for a cooperative close.
+pub fn commitment_number(parameters: &ChannelTransactionParameters, transaction: &Transaction) -> Option<u64> {
+    let (sequence, lock_time) = (transaction.input.first()?.sequence.0, transaction.lock_time.to_consensus_u32());
+    if (sequence >> 24, lock_time >> 24) != (0x80, 0x20) {
+        return None;
+    }
+    let obscured = u64::from(sequence & 0xff_ffff) << 24 | u64::from(lock_time & 0xff_ffff);
+    let factor = get_commitment_transaction_number_obscure_factor(
+        &parameters.holder_pubkeys.payment_point,
+        &parameters.counterparty_parameters.as_ref()?.pubkeys.payment_point,
+        parameters.is_outbound_from_holder,
+    );
+    Some(obscured ^ factor)
 }
 
 /// The scripts of the outputs that HTLCs have in the commitment with this point.

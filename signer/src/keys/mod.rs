@@ -28,7 +28,7 @@ mod wallet;
 pub(crate) mod tests;
 
 pub use self::{
-    channel::{ANCHOR, ChannelKeys, HolderHtlc, SecondLevel, funding_output, htlc_scripts},
+    channel::{ANCHOR, ChannelKeys, HolderHtlc, SecondLevel, commitment_number, funding_output, htlc_scripts},
     derive::{NodeKeys, ReplicaSecrets},
     identity::{NodeIdentity, SeedIdentity, SharedSecret},
     own_scripts::Branches,

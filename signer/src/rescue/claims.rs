@@ -16,9 +16,8 @@ use holdfast_proto::lightning::{CommitmentNumber, SpendableOutput};
 use lightning::{
     chain::transaction::OutPoint as LdkOutPoint,
     ln::chan_utils::{
-        HTLCOutputInCommitment, TxCreationKeys, get_commitment_transaction_number_obscure_factor,
-        get_countersigner_payment_script, get_htlc_redeemscript, get_keyed_anchor_redeemscript,
-        get_revokeable_redeemscript, get_to_countersigner_keyed_anchor_redeemscript,
+        HTLCOutputInCommitment, TxCreationKeys, get_countersigner_payment_script, get_htlc_redeemscript,
+        get_keyed_anchor_redeemscript, get_revokeable_redeemscript, get_to_countersigner_keyed_anchor_redeemscript,
     },
     types::payment::PaymentPreimage,
 };
@@ -28,7 +27,7 @@ use super::{
     channel::{Channel, htlc},
 };
 use crate::{
-    keys::Secret,
+    keys::{Secret, commitment_number},
     rules::{
         channel::{Bytes, Digest},
         ledger::{DUST_SAT, Listed, Place, Side},
@@ -130,7 +129,7 @@ impl Channel {
         let recorded = Bytes(txid.to_byte_array());
         let ours = self.funding.holder.iter().find(|(_, commitment)| commitment.txid == recorded);
         let ours = ours.and_then(|(number, _)| CommitmentNumber::new("number", *number).ok());
-        match (ours, self.number_of(&closing.transaction)) {
+        match (ours, commitment_number(&self.parameters, &closing.transaction)) {
             (Some(number), _) => search.our_commitment(number),
             (None, Some(number)) => search.their_commitment(number),
             // A cooperative close has paid us already.
@@ -143,22 +142,9 @@ impl Channel {
     pub fn is_breach(&self, closing: &Transaction) -> bool {
         let txid = Bytes(closing.compute_txid().to_byte_array());
         let is_ours = self.funding.holder.values().any(|commitment| commitment.txid == txid);
-        !is_ours && self.number_of(closing).is_some_and(|number| self.state.counterparty.secrets.get(number).is_some())
-    }
-
-    /// The transaction's commitment number. `None` if it is a cooperative close.
-    fn number_of(&self, transaction: &Transaction) -> Option<u64> {
-        let (sequence, lock_time) = (transaction.input.first()?.sequence.0, transaction.lock_time.to_consensus_u32());
-        if (sequence >> 24, lock_time >> 24) != (0x80, 0x20) {
-            return None;
-        }
-        let obscured = u64::from(sequence & 0xff_ffff) << 24 | u64::from(lock_time & 0xff_ffff);
-        let factor = get_commitment_transaction_number_obscure_factor(
-            &self.parameters.holder_pubkeys.payment_point,
-            &self.peer.pubkeys.payment_point,
-            self.parameters.is_outbound_from_holder,
-        );
-        Some(obscured ^ factor)
+        !is_ours
+            && commitment_number(&self.parameters, closing)
+                .is_some_and(|number| self.state.counterparty.secrets.get(number).is_some())
     }
 }
 

@@ -10,10 +10,12 @@ use holdfast_proto::{
 };
 use subtle::ConstantTimeEq;
 
-use super::signer::SignerCore;
+use super::{channels::recorded_parameters, signer::SignerCore};
 use crate::{
-    guard::{Entry, Subject},
+    guard::{Draft, Entry, Subject},
+    keys::commitment_number,
     rules::{
+        chain::Progress,
         old_copy::{self, absent_since},
         spending::Books,
     },
@@ -49,6 +51,27 @@ impl SignerCore {
             })?;
         }
         Ok(())
+    }
+
+    /// Looks for a proof in new blocks. A peer that has closed its channel shows no secret any more.
+    pub(super) fn judge_closes(&self, draft: &mut Draft<'_>, progress: &Progress<'_>) {
+        let closes = draft.channels().filter_map(|(keys_id, channel)| {
+            let [funding] = &channel.fundings[..] else { return None };
+            let (.., closing) = progress.spender(&funding.output())?;
+            Some((keys_id, commitment_number(&recorded_parameters(funding).ok()?, closing)?))
+        });
+        for (keys_id, number) in Vec::from_iter(closes) {
+            if draft.check_sound().is_ok() && old_copy::judge_close(draft, &self.channels_at_start, keys_id, number) {
+                let subject = Subject { channel: Some(keys_id), number: Some(number), ..Subject::default() };
+                tracing::error!(%subject, "a close has proved that the guard is an old copy: holding the node");
+                draft.enter(Entry {
+                    caller: "the chain".into(),
+                    call: "prove-old-copy".into(),
+                    subject,
+                    refusal: None,
+                });
+            }
+        }
     }
 
     pub(super) fn old_copies(&self) -> v1::OldCopies {

@@ -9,7 +9,7 @@ use super::{
     channel::nth,
     script::{IN, stopped_by},
     watchtower::{assert_cover_is_claimed, watched, with_paid_forward},
-    world::{OURS, World},
+    world::{OURS, THEIRS, World},
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -57,6 +57,25 @@ fn p9_only_a_secret_that_the_guard_has_not_released_holds_the_node_and_only_once
     let secret = world.keys.channel(&[9; 32]).per_commitment_secret(nth(2)).to_vec();
     assert_eq!(show(&world, v1::PeerProof { channel_keys_id: vec![9; 32], number: 2, secret }), accepted);
     world.approve(3, 1_000, None).unwrap();
+}
+
+#[test]
+fn p6_a_close_with_a_commitment_that_is_newer_than_the_image_holds_the_node() {
+    for side in [THEIRS, OURS] {
+        let mut world = bounded();
+        let [current, advanced, idle] = [(); 3].map(|()| world.channel(BTC, BTC));
+        world.back_up();
+        let image = world.copy_of_backup();
+        world.agree(advanced, |terms| terms).unwrap();
+        let close = world.publishable(advanced, side, 1).unwrap();
+        world.while_stopped(|world| world.store = image);
+
+        world.publish(current, side, 0).unwrap();
+        world.approve(2, 1_000, None).expect("a commitment that the image knows proves nothing");
+        world.mine(vec![close]);
+        stopped_by("guard-behind", world.spend_coin(1_000, 0));
+        stopped_by("guard-behind", world.publishable(idle, OURS, 0));
+    }
 }
 
 #[test]

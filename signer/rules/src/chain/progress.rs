@@ -96,7 +96,7 @@ impl Progress<'_> {
     }
 
     /// Returns the new transaction that spends a coin, and its height.
-    pub(crate) fn spender(&self, coin: &OutPoint) -> Option<(u32, Txid, &Transaction)> {
+    pub fn spender(&self, coin: &OutPoint) -> Option<(u32, Txid, &Transaction)> {
         self.blocks.iter().zip(self.first..).find_map(|(block, height)| {
             let txid = block.spends.get(coin)?;
             Some((height, *txid, block.transactions.get(txid)?))

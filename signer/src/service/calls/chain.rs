@@ -65,6 +65,7 @@ impl SignerCore {
         let mut chain = draft.chain().clone();
         let Some(progress) = chain.connect(self.network, height, blocks)? else { return Ok(()) };
         upgrade::ensure(draft)?;
+        self.judge_closes(draft, &progress);
         let change = |(keys_id, channel): ([u8; 32], &ChannelState)| {
             progress.apply(&keys_id, channel, self).map(|next| (keys_id, next))
         };

@@ -83,7 +83,7 @@ impl World {
         self.signer().allow(&caller(Role::Operator), pass_in(rule, refused)).unwrap();
     }
 
-    pub(super) fn back_up(&mut self) {
+    pub fn back_up(&mut self) {
         self.backup = self.store.read(0).unwrap();
     }
 
@@ -95,12 +95,17 @@ impl World {
 
     /// The guard loses everything since the backup, and an operator accepts that.
     pub fn restore_backup(&mut self) {
-        let (store, mark) = (EmbeddedStore::in_memory().unwrap(), self.signer().mark().unwrap().unwrap());
-        let ((number, page), records) = (self.backup.newest.clone().unwrap(), self.backup.records.clone());
-        assert!(store.append(&Commit { after: 0, number, page, records }).unwrap());
-        self.lose(&mark, Arc::new(store));
+        let mark = self.signer().mark().unwrap().unwrap();
+        self.lose(&mark, self.copy_of_backup());
         // The signer has forgotten today's spending.
         self.renew_allowance();
+    }
+
+    pub fn copy_of_backup(&self) -> Arc<dyn GuardStore> {
+        let store = EmbeddedStore::in_memory().unwrap();
+        let ((number, page), records) = (self.backup.newest.clone().unwrap(), self.backup.records.clone());
+        assert!(store.append(&Commit { after: 0, number, page, records }).unwrap());
+        Arc::new(store)
     }
 
     fn lose(&mut self, mark: &[u8], store: Arc<dyn GuardStore>) {
