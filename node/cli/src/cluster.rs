@@ -253,7 +253,7 @@ impl Cluster {
 
     async fn tell_of_delay(&self, kind: Call<'_>, endpoint: &str) {
         sleep(TELL_AFTER).await;
-        let mut text = format!("still waiting for replica {endpoint}");
+        let mut text = format!("still waiting for the outcome from replica {endpoint}");
         if let Some(key) = kind.key() {
             text += &format!("; if you stop now, {}", repeat(key));
         }

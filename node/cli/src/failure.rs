@@ -73,8 +73,9 @@ impl Failure {
                 format!("the connection to {endpoint} was lost before it answered: {what}"),
             )
             .hint("run the command again"),
-            Error::Internal(why) => Self::new(Exit::Software, format!("{endpoint}: {why}"))
-                .hint("this is a bug or a broken part; the replica's log has the details"),
+            Error::Internal(why) => {
+                Self::new(Exit::Software, format!("{endpoint}: {why}")).hint("the replica's log has the details")
+            }
         }
     }
 }

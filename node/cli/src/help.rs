@@ -22,7 +22,7 @@ const GROUPS: [(&str, &str); 6] = [
 const LNCLI: &[(&str, &str)] = &[
     ("getinfo version", "info"),
     ("state getdebuginfo", "doctor"),
-    ("walletbalance channelbalance", "balance"),
+    ("walletbalance channelbalance pendingsweeps", "balance"),
     ("newaddress", "address"),
     ("sendcoins", "wallet send"),
     ("sendmany", "wallet send-many"),
@@ -88,6 +88,10 @@ const ADVICE: &[(&str, &str)] = &[
     ("--sat_per_vbyte", "use `--fee-rate`"),
     ("--conf_target", "give `--fee-rate` the rate that `holdfast wallet quote --blocks 6` prints for your target"),
     ("--funding_txid --output_index", "name the channel by its funding outpoint, as TXID:INDEX"),
+    ("--amt", "give the amount with its unit, such as 1000sat, in the place that `--help` shows"),
+    ("--fee_rate --fee_rate_ppm", "use `--fee-ppm` for a channel, or `--fee-rate` for a transaction"),
+    ("--base_fee_msat", "use `--base-fee`"),
+    ("--time_lock_delta", "use `--cltv-delta`"),
     ("--fee_limit", "use `--max-fee`"),
 ];
 

@@ -5,7 +5,11 @@
 
 use std::{collections::BTreeSet, str::FromStr};
 
-use bitcoin::OutPoint;
+use base64::{
+    Engine,
+    prelude::{BASE64_STANDARD, BASE64_URL_SAFE},
+};
+use bitcoin::{OutPoint, hex::DisplayHex};
 use holdfast_input::value::pasted;
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{node::v1, scid};
@@ -142,8 +146,14 @@ impl FromStr for PaymentName {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        prefix(text).map(Self).ok_or("must be 64 hex digits, or the first 16 of them")
+        prefix(text).or_else(|| from_base64(text)).map(Self).ok_or("must be 64 hex digits, or the first 16 of them")
     }
+}
+
+/// Reads a hash as LND's REST API prints it.
+fn from_base64(text: &str) -> Option<String> {
+    let bytes = BASE64_STANDARD.decode(pasted(text)).or_else(|_| BASE64_URL_SAFE.decode(pasted(text))).ok()?;
+    (bytes.len() == 32).then(|| bytes.to_lower_hex_string())
 }
 
 /// A transaction's id, alone or as part of an outpoint.
@@ -179,6 +189,14 @@ fn only(mut ids: BTreeSet<String>, kind: &str, name: &str, hint: &str) -> Result
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_hash_may_be_in_base64() {
+        for text in [BASE64_STANDARD.encode([0xfb; 32]), BASE64_URL_SAFE.encode([0xfb; 32])] {
+            assert_eq!(text.parse::<PaymentName>().unwrap().0, "fb".repeat(32));
+        }
+        assert!(BASE64_STANDARD.encode([0xfb; 31]).parse::<PaymentName>().is_err());
+    }
 
     #[test]
     fn an_outpoint_names_its_transaction() {

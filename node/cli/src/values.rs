@@ -176,13 +176,22 @@ impl FromStr for FeeRate {
 }
 
 /// A word of the API, such as `succeeded`.
-pub fn word<T: Word>(s: &str) -> Result<T, String> {
-    T::from_word(s).ok_or_else(|| "is not one of the allowed values".to_owned())
+pub fn word<T: Word + TryFrom<i32>>(s: &str) -> Result<T, String> {
+    T::from_word(s).ok_or_else(|| {
+        let all: Vec<_> = (1..).map_while(|number| T::try_from(number).ok()).map(T::word).collect();
+        format!("must be one of {}", all.join(", "))
+    })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_wrong_word_gets_the_right_ones() {
+        let error = word::<holdfast_proto::node::v1::PaymentStatus>("IN_FLIGHT").unwrap_err();
+        assert!(["pending", "succeeded", "failed"].iter().all(|status| error.contains(status)), "{error}");
+    }
 
     #[test]
     fn amounts_have_units() {

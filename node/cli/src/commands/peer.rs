@@ -1,5 +1,6 @@
 //! `holdfast peer`.
 
+use holdfast_ops::exit::Exit;
 use holdfast_proto::node::v1;
 use serde_json::json;
 
@@ -69,7 +70,15 @@ impl Command {
             Self::Connect { peer: PeerAddress { node_id, address } } => {
                 let request = v1::ConnectPeerRequest { node_id: node_id.0, address: address.to_string() };
                 let call = async |mut c: Client| c.connect_peer(request.clone()).await;
-                let peer = shown::json(&cluster.on_leader(Call::Patient(None), call).await?);
+                let connected = cluster.on_leader(Call::Patient(None), call).await.map_err(|failure| {
+                    match (failure.exit, &failure.hint) {
+                        (Exit::Unavailable, None) => {
+                            failure.hint("check the address and the node id: a node with another id ends the handshake")
+                        }
+                        _ => failure,
+                    }
+                });
+                let peer = shown::json(&connected?);
                 let text = fields(&peer, &SHOWN);
                 Ok(Output::ok(peer, text))
             }

@@ -217,7 +217,9 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let call = async |mut c: Client| c.list_withdrawals(request.clone()).await;
             let list = cluster.on_leader(Call::Quick(None), call).await?;
             let (json, text) = page("withdrawals", shown::all(&list.withdrawals), WITHDRAWAL, &list.next_page_token);
-            Ok(Output::ok(json, text))
+            let others =
+                "\nthis lists only those that have waited for approval: `holdfast wallet transactions` has all";
+            Ok(Output::ok(json, if list.withdrawals.is_empty() { text + others } else { text }))
         }
         Command::Cancel { idempotency_key } => {
             let request = v1::CancelWithdrawalRequest { idempotency_key };

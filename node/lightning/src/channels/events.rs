@@ -7,7 +7,7 @@ use holdfast_model::Effect;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
 use lightning::{
-    events::{Event, InboundChannelFunds},
+    events::{ClosureReason, Event, InboundChannelFunds},
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
 };
@@ -145,7 +145,11 @@ impl ChannelEvents {
                 {
                     self.dialer.has_no_channel(&peer);
                 }
-                self.fundings.closed(locked, user_channel_id, channel_id, &reason.to_string());
+                let why = match &reason {
+                    ClosureReason::CounterpartyForceClosed { peer_msg } => format!("the peer has declined: {peer_msg}"),
+                    other => other.to_string(),
+                };
+                self.fundings.closed(locked, user_channel_id, channel_id, &why);
                 // Only now is it known whether the channel was funded.
                 if let Some(funding) = channel_funding_txo {
                     let left = self.monitors.get_monitor(channel_id).map(|it| it.get_claimable_balances()).ok();

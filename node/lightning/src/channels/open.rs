@@ -284,7 +284,7 @@ impl Channels {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
                 let why = format!(
                     "needs {capacity_sat}sat, a fee, and a reserve of {reserve}sat for closes, but the wallet can spend \
-                     only {spendable}sat"
+                     only {spendable}sat: choose a smaller capacity, or wait until your deposits have confirmed"
                 );
                 Error::misuse("capacity_sat", why)
             }

@@ -36,7 +36,8 @@ fn not_built(error: &WalletError) -> Option<String> {
             Some(format!("must be at least {} to replace the transaction", required.to_sat_per_vb_ceil()))
         }
         WalletError::Build(CreateTxError::CoinSelection(short)) => Some(format!(
-            "needs {}sat with the fee, but the coins that may be spent have only {}sat",
+            "needs {}sat with the fee, but the coins that may be spent have only {}sat: a deposit counts once it has \
+             confirmed",
             short.needed.to_sat(),
             short.available.to_sat()
         )),
