@@ -55,6 +55,27 @@ async fn p7_after_a_mere_outage_the_node_acts_as_soon_as_its_peer_has_answered()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p7_after_an_outage_the_node_does_not_wait_for_an_unconfirmed_channel() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    scene.fund_all(3, Amount::from_sat(2_000_000)).await?;
+    let alice = scene.alice();
+    let open = v1::OpenChannelRequest {
+        node_id: alice.node_id().to_string(),
+        address: alice.address(),
+        capacity_sat: 1_000_000,
+        ..Default::default()
+    };
+    scene.leader().await?.1.open_channel(open).await?;
+    scene.unconfirmed_transaction("the funding").await?;
+    switch_off(&scene)?;
+    alice.halt().await?;
+    scene.bitcoind().mine_empty(7).await?;
+    switch_on(&scene).await?;
+    scene.leader().await?.1.create_invoice(v1::CreateInvoiceRequest::default()).await?;
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "make recoveries"]
 async fn images_of_each_age_with_both_peers_with_one_and_with_none() {
     for age in [Age::Blocks(1), Age::Blocks(12), Age::Expired] {

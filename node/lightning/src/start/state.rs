@@ -213,7 +213,13 @@ impl NodeState {
         let tip_age = since_epoch().saturating_sub(Duration::from_secs(tip.header.time.into()));
         if keys.info().start_height.is_some_and(|start| absence::is_long(network, start, tip.height, tip_age)) {
             tracing::info!("the signers were away for long: listening to the peers before acting");
-            restore.listen_for(resume.active().filter(|id| peer_of_unspent(&chain_monitor, *id).is_some()).collect());
+            // LND resumes no channel whose funding lacks confirmations, and no newer image can have used one.
+            let pending =
+                channels.iter().filter(|it| !it.is_channel_ready && it.confirmations < it.confirmations_required);
+            let pending: Vec<_> = pending.map(|channel| channel.channel_id).collect();
+            let awaited =
+                resume.active().filter(|id| !pending.contains(id) && peer_of_unspent(&chain_monitor, *id).is_some());
+            restore.listen_for(awaited.collect());
         }
         keys.set_awaits_peers(restore.is_listening());
         queue.rebroadcast_closes();
