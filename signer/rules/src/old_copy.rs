@@ -19,7 +19,7 @@ use holdfast_proto::signer::v1::OldCopies;
 
 use crate::{
     Refusal, Rule,
-    channel::ChannelState,
+    channel::{ChannelState, TxId},
     notes::{CURRENT, Flag, Note, Raised},
     orders::{LASTING_MS, Purpose},
     progress::Count,
@@ -63,14 +63,26 @@ pub fn judge_secret(books: &mut dyn Books, start: &ChannelsAtStart, keys_id: [u8
     is_proof
 }
 
-/// Judges that a block has closed the channel with the commitment `number`, of either side. Returns whether that is a proof.
+/// Judges that a block has closed the channel with a commitment of this `number`, or else cooperatively. Returns whether
+/// that is a proof.
 ///
-/// Spending the funding takes our signature, so only a newer guard can have allowed a commitment that this one does not know.
+/// Spending the funding takes our signature, so only a newer guard can have allowed a close that this one does not know.
 /// That holds only if the signer has seen the funding: a peer could otherwise name any coin of their own.
-pub fn judge_close(books: &mut dyn Books, start: &ChannelsAtStart, keys_id: [u8; 32], number: u64) -> bool {
+pub fn judge_close(
+    books: &mut dyn Books,
+    start: &ChannelsAtStart,
+    keys_id: [u8; 32],
+    txid: TxId,
+    number: Option<u64>,
+) -> bool {
     let channel = books.channel(&keys_id);
-    let newest = channel.counterparty.newest.max(channel.holder.newest);
-    let is_proof = channel.sightings.funded.is_some() && !channel.lost && Some(number) > newest;
+    let mut recorded = channel.fundings.iter().flat_map(|it| it.holder.values().chain(it.counterparty.values()));
+    let is_unknown = match number {
+        // The guard has forgotten the commitments that the peer has revoked.
+        Some(_) => number > channel.counterparty.revoked && recorded.all(|commitment| commitment.txid != txid),
+        None => !channel.close_signed,
+    };
+    let is_proof = channel.sightings.funded.is_some() && !channel.lost && is_unknown;
     if is_proof {
         mark_lost(books, keys_id);
         hold(books, start);

@@ -126,10 +126,7 @@ impl Channel {
         let txid = closing.transaction.compute_txid();
         let (unspent, found) = (chain.unspent(closing), Claims::default());
         let mut search = Search { channel: self, chain, closing, txid, unspent, preimages, history, found };
-        let recorded = Bytes(txid.to_byte_array());
-        let ours = self.funding.holder.iter().find(|(_, commitment)| commitment.txid == recorded);
-        let ours = ours.and_then(|(number, _)| CommitmentNumber::new("number", *number).ok());
-        match (ours, commitment_number(&self.parameters, &closing.transaction)) {
+        match (self.our_number(&closing.transaction), commitment_number(&self.parameters, &closing.transaction)) {
             (Some(number), _) => search.our_commitment(number),
             (None, Some(number)) => search.their_commitment(number),
             // A cooperative close has paid us already.
@@ -140,11 +137,33 @@ impl Channel {
 
     /// Whether this transaction is a commitment that the peer has revoked.
     pub fn is_breach(&self, closing: &Transaction) -> bool {
-        let txid = Bytes(closing.compute_txid().to_byte_array());
-        let is_ours = self.funding.holder.values().any(|commitment| commitment.txid == txid);
-        !is_ours
+        self.our_number(closing).is_none()
             && commitment_number(&self.parameters, closing)
                 .is_some_and(|number| self.state.counterparty.secrets.get(number).is_some())
+    }
+
+    /// Returns the transaction's number if it is a commitment of ours. A guard that has lost the channel's newest record
+    /// knows it by the script of our balance.
+    fn our_number(&self, closing: &Transaction) -> Option<CommitmentNumber> {
+        let txid = Bytes(closing.compute_txid().to_byte_array());
+        if let Some((number, _)) = self.funding.holder.iter().find(|(_, commitment)| commitment.txid == txid) {
+            return CommitmentNumber::new("number", *number).ok();
+        }
+        if !self.state.lost {
+            return None;
+        }
+        let number = CommitmentNumber::new("number", commitment_number(&self.parameters, closing)?).ok()?;
+        let ours = self.delayed_script(&self.keys_of(Side::Holder, &self.keys.per_commitment_point(number))).to_p2wsh();
+        closing.output.iter().any(|output| output.script_pubkey == ours).then_some(number)
+    }
+
+    /// The script of our balance in the commitment of ours that has these keys.
+    fn delayed_script(&self, keys: &TxCreationKeys) -> ScriptBuf {
+        get_revokeable_redeemscript(
+            &keys.revocation_key,
+            self.peer.selected_contest_delay,
+            &keys.broadcaster_delayed_payment_key,
+        )
     }
 }
 
@@ -172,7 +191,7 @@ impl Search<'_> {
         let point = channel.keys.per_commitment_point(number);
         let keys = channel.keys_of(Side::Holder, &point);
         let delay = channel.peer.selected_contest_delay;
-        let delayed = get_revokeable_redeemscript(&keys.revocation_key, delay, &keys.broadcaster_delayed_payment_key);
+        let delayed = channel.delayed_script(&keys);
         let delayed_output = delayed.to_p2wsh();
         for (outpoint, (output, height)) in &self.unspent {
             let Ok(index) = u16::try_from(outpoint.vout) else { continue };

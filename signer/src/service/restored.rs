@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bitcoin::hashes::Hash;
 use holdfast_proto::{
     error::Error,
     identity::Identity,
@@ -16,6 +17,7 @@ use crate::{
     keys::commitment_number,
     rules::{
         chain::Progress,
+        channel::Bytes,
         old_copy::{self, absent_since},
         spending::Books,
     },
@@ -57,12 +59,18 @@ impl SignerCore {
     pub(super) fn judge_closes(&self, draft: &mut Draft<'_>, progress: &Progress<'_>) {
         let closes = draft.channels().filter_map(|(keys_id, channel)| {
             let [funding] = &channel.fundings[..] else { return None };
-            let (.., closing) = progress.spender(&funding.output())?;
-            Some((keys_id, commitment_number(&recorded_parameters(funding).ok()?, closing)?))
+            let (_, txid, closing) = progress.spender(&funding.output())?;
+            Some((
+                keys_id,
+                Bytes(txid.to_byte_array()),
+                commitment_number(&recorded_parameters(funding).ok()?, closing),
+            ))
         });
-        for (keys_id, number) in Vec::from_iter(closes) {
-            if draft.check_sound().is_ok() && old_copy::judge_close(draft, &self.channels_at_start, keys_id, number) {
-                let subject = Subject { channel: Some(keys_id), number: Some(number), ..Subject::default() };
+        for (keys_id, txid, number) in Vec::from_iter(closes) {
+            if draft.check_sound().is_ok()
+                && old_copy::judge_close(draft, &self.channels_at_start, keys_id, txid, number)
+            {
+                let subject = Subject { channel: Some(keys_id), number, ..Subject::default() };
                 tracing::error!(%subject, "a close has proved that the guard is an old copy: holding the node");
                 draft.enter(Entry {
                     caller: "the chain".into(),

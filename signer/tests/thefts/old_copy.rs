@@ -7,9 +7,10 @@ use holdfast_proto::{error::Error, signer::v1};
 use super::{
     bound::{BTC, bounded, may_forward, replica},
     channel::nth,
+    rescues::home,
     script::{IN, stopped_by},
     watchtower::{assert_cover_is_claimed, watched, with_paid_forward},
-    world::{OURS, THEIRS, World},
+    world::{Live, OURS, THEIRS, World},
 };
 
 const HOUR: Duration = Duration::from_secs(3600);
@@ -60,22 +61,43 @@ fn p9_only_a_secret_that_the_guard_has_not_released_holds_the_node_and_only_once
 }
 
 #[test]
-fn p6_a_close_with_a_commitment_that_is_newer_than_the_image_holds_the_node() {
-    for side in [THEIRS, OURS] {
+fn p6_a_close_that_is_newer_than_the_image_holds_the_node() {
+    for side in [Some(THEIRS), Some(OURS), None] {
+        let close = |world: &World, of, number| match side {
+            Some(side) => world.publishable(of, side, number).unwrap(),
+            None => world.signed_close(of, BTC, 1_000).unwrap(),
+        };
         let mut world = bounded();
         let [current, advanced, idle] = [(); 3].map(|()| world.channel(BTC, BTC));
         world.back_up();
         let image = world.copy_of_backup();
         world.agree(advanced, |terms| terms).unwrap();
-        let close = world.publishable(advanced, side, 1).unwrap();
+        let newer = close(&world, advanced, 1);
         world.while_stopped(|world| world.store = image);
 
-        world.publish(current, side, 0).unwrap();
-        world.approve(2, 1_000, None).expect("a commitment that the image knows proves nothing");
-        world.mine(vec![close]);
+        world.mine(vec![close(&world, current, 0)]);
+        world.approve(2, 1_000, None).expect("a close that the image knows proves nothing");
+        world.mine(vec![newer]);
         stopped_by("guard-behind", world.spend_coin(1_000, 0));
         stopped_by("guard-behind", world.publishable(idle, OURS, 0));
     }
+}
+
+#[test]
+fn p6_a_rescue_sweeps_our_own_force_close_that_is_newer_than_the_image() {
+    let mut world = bounded();
+    let of = world.channel(BTC, BTC);
+    world.back_up();
+    let image = world.copy_of_backup();
+    world.agree(of, |terms| terms).unwrap();
+    let close = world.publishable(of, OURS, 1).unwrap();
+    world.while_stopped(|world| world.store = image);
+    world.accept_loss();
+    world.mine(vec![close]);
+
+    let mut live = Live::new(world);
+    live.rescue();
+    assert!(home(&live.world).iter().sum::<u64>() > BTC - 50_000, "{:?}", live.log);
 }
 
 #[test]
