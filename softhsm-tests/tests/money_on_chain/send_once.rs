@@ -224,6 +224,8 @@ async fn fundings_consolidations_batches_and_quotes_ask_bitcoind_first() {
     let dropped = txid(&answer(begin(&scene, &to, "20000000sat")).unwrap());
     is_broadcast_alone(&scene, dropped).await;
     scene.bitcoind().reconfigure(&["minrelaytxfee=0.0001"]).await.unwrap();
+    // A new leader reads the mempool's floor at once. Alice would refuse a channel whose commitment pays less.
+    scene.restart_replicas().await.unwrap();
     let is_listed = async || {
         let listed = scene.balance().await?.dropped_send_txids;
         Ok(Probe::when(listed == [dropped.to_string()], (), || format!("{listed:?}")))
