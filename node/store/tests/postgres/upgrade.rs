@@ -108,7 +108,7 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.order_event, holdfast.withdrawal_event CASCADE;
         DROP FUNCTION holdfast.number_settlement CASCADE;
         DROP FUNCTION holdfast.skip_numbers, holdfast.current_incarnation, holdfast.skip_events_of_copy CASCADE;
-        DROP FUNCTION holdfast.apply_row_effect;
+        DROP FUNCTION holdfast.apply_row_effect, holdfast.give_owner, holdfast.assign_lost_deposits;
         DROP TABLE holdfast.receipt_demand, holdfast.awaited_receipts, holdfast.import_followed, holdfast.imported_late;
         DROP FUNCTION holdfast.payment_subject, holdfast.lock_out_batches, holdfast.announce_payments,
             holdfast.end_receipt_demand, holdfast.announce_after_rollback, holdfast.seen_at_earlier_node,
