@@ -45,7 +45,7 @@ struct Sums {
 async fn beside_lnd() -> Result<()> {
     let (stage, gateway) = start().await?;
     let on_disk = lnd(&stage, "lnd", "").await?;
-    let (postgres, password) = (stage.postgres(), database(&stage).await?);
+    let (postgres, password) = (stage.postgres(), database(stage.postgres()).await?);
     let settings = format!(
         "db.backend=postgres\ndb.use-native-sql=true\n[postgres]\ndb.postgres.maxconnections=22\n\
          db.postgres.dsn=postgres://{}:{password}@127.0.0.1:{}/other?sslmode=disable\n",
