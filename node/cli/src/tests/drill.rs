@@ -1,4 +1,4 @@
-//! How `holdfast drill` finds the leader. There is no signer here, so these tests judge only its step `doctor`.
+//! How `holdfast drill` and `doctor` find the leader. There is no signer here, so only the drill's step `doctor` is judged.
 
 use tokio::{io::copy_bidirectional, net::TcpStream};
 
@@ -29,6 +29,29 @@ async fn a_drill_examines_a_leader_that_its_first_round_has_missed() {
         });
         assert_eq!(failures_of_doctor(&trust, &endpoint, "30s").await, failures);
     }
+}
+
+#[tokio::test]
+async fn behind_a_load_balancer_the_replica_that_has_answered_is_examined() {
+    let trust = Trust::new();
+    let answer = v1::DiagnoseResponse { leading: true, ..Default::default() };
+    let fake = Fake::leading().answers("diagnose", &answer);
+    let asked = fake.asked.clone();
+    let (leader, _stop) = trust.start(fake).await;
+    let (standby, _stop) = trust.start(Fake::standing_by("", "")).await;
+    let balancer = listen().await;
+    let config = trust.settings(&[address(&balancer).as_str()]);
+    tokio::spawn(async move {
+        for target in std::iter::once(leader).chain(std::iter::repeat(standby)) {
+            let (mut client, _) = balancer.accept().await.unwrap();
+            let mut server = TcpStream::connect(target.as_str()).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    let output = holdfast(&["--config", config.as_str(), "doctor"]).await.unwrap();
+    assert!(asked.take_all().iter().any(|(call, _)| *call == "diagnose"));
+    let findings = output.json["findings"].as_array().unwrap();
+    assert!(findings.iter().all(|found| found["subject"] != "replicas"), "{findings:?}");
 }
 
 #[tokio::test]

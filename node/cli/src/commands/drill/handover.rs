@@ -4,11 +4,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::node::v1;
 
-use super::{
-    Report,
-    rehearsals::{diagnose, lacks_fronts},
-    until,
-};
+use super::{Report, rehearsals::lacks_fronts, until};
 use crate::cluster::{Call, Client, Cluster};
 
 /// For a takeover, for peers to reconnect, and for the service manager to start the old leader again.
@@ -85,8 +81,8 @@ async fn leader(cluster: &Cluster) -> Result<v1::GetInfoResponse, String> {
 async fn standbys(cluster: &Cluster) -> Result<usize, String> {
     let mut names = std::collections::BTreeSet::new();
     for seen in cluster.look(false).await.map_err(|failure| failure.message)? {
-        if seen.answer.is_ok_and(|answer| !answer.leader.leading)
-            && let Ok(answer) = diagnose(cluster, &seen.endpoint).await
+        if seen.answer.as_ref().is_ok_and(|answer| !answer.leader.leading)
+            && let Ok(answer) = cluster.diagnose(&seen).await
             && answer.rehearsals.iter().any(|it| it.name == "standby" && it.problem.is_empty())
             && !lacks_fronts(&answer)
         {

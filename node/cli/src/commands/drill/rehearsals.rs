@@ -85,7 +85,7 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<S
     };
     for replica in cluster.look(false).await? {
         let began = Instant::now();
-        match diagnose(cluster, &replica.endpoint).await {
+        match cluster.diagnose(&replica).await.map_err(|failure| failure.message) {
             // Two addresses may lead to one replica.
             Ok(answer) if answers.iter().any(|seen| seen.replica == answer.replica) => {}
             Ok(answer) => {
@@ -124,11 +124,6 @@ async fn wait_for_leader(cluster: &Cluster) -> Option<DiagnoseResponse> {
 /// fronts only to the leader. Only the operator can tell this from a fault, and does so by accepting the risk.
 pub fn lacks_fronts(answer: &DiagnoseResponse) -> bool {
     answer.findings.iter().any(|found| found.check == "standby-fronts" && found.severity() == FindingSeverity::Risk)
-}
-
-pub async fn diagnose(cluster: &Cluster, endpoint: &str) -> Result<DiagnoseResponse, String> {
-    let ask = cluster.on_one(endpoint, async |mut c: Client| c.diagnose(DiagnoseRequest {}).await);
-    ask.await.map_err(|failure| failure.message)
 }
 
 /// Some parts can be down while payments flow. That is only a risk, but a drill must not pass without them.
