@@ -35,6 +35,9 @@ pub trait Reader: Send + Sync {
     /// The payment with this id in one direction. A node that pays itself has both.
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError>;
 
+    /// The payments with this id in both directions, from one query.
+    async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError>;
+
     /// Whether an earlier node has made an invoice with this hash, or has sent a payment that has not failed.
     async fn is_imported(&self, hash: [u8; 32], direction: Direction) -> Result<bool, ReadError>;
 

@@ -97,6 +97,12 @@ impl Reader for Invoices {
         Ok(self.rows.lock().unwrap().get(&(payment_id, direction == Direction::Outbound)).cloned())
     }
 
+    async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError> {
+        *self.reads.lock().unwrap() += 1;
+        let rows = self.rows.lock().unwrap();
+        Ok([false, true].into_iter().filter_map(|is_outbound| rows.get(&(payment_id, is_outbound)).cloned()).collect())
+    }
+
     /// The harness has no gateway that demands receipts.
     async fn needs_receipt(&self, _: [u8; 32]) -> Result<bool, ReadError> {
         *self.reads.lock().unwrap() += 1;

@@ -17,6 +17,10 @@ impl Reader for PgReader {
         PgReader::channel(self, id).await
     }
 
+    async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError> {
+        PgReader::payments_with_id(self, payment_id).await
+    }
+
     async fn needs_receipt(&self, hash: [u8; 32]) -> Result<bool, ReadError> {
         PgReader::needs_receipt(self, hash).await
     }

@@ -49,6 +49,11 @@ impl PgReader {
         Ok(self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
     }
 
+    pub async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError> {
+        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1");
+        self.lookup(&sql, &[&&payment_id[..]], payment).await
+    }
+
     /// Finds the payment of an offer or a refund, whose id is not its hash. A failed one comes last.
     pub async fn sent_with_hash(&self, hash: [u8; 32]) -> Result<Option<PaymentRow>, ReadError> {
         let sql = format!(

@@ -121,6 +121,14 @@ impl Request {
     }
 }
 
+/// The states of the stored payments with one id. Only an invoice whose hash has an inbound one can be
+/// [wrapped](super::wrapped), so other payments need no query for that.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Stored {
+    pub(super) outbound: Option<PaymentStatus>,
+    pub(super) inbound: Option<PaymentStatus>,
+}
+
 /// How a payment begins.
 pub enum Start {
     /// When the signers have approved it. The order may be empty.
@@ -163,8 +171,8 @@ impl Sending {
         let (id, queue) = (outgoing.row.payment_id, self.calls.queue());
         // In this order: a payment that succeeds loses its record, but has had a pending row before.
         let is_accepted = self.accepted.get(&id).is_some();
-        let row = if is_accepted { None } else { self.outbound_row(id).await? };
-        let status = if is_accepted { Some(PaymentStatus::Pending) } else { row.as_ref().map(|row| row.status) };
+        let stored = if is_accepted { Stored::default() } else { self.stored(id).await? };
+        let status = if is_accepted { Some(PaymentStatus::Pending) } else { stored.outbound };
         if status == Some(PaymentStatus::Failed) {
             self.must_own_failure(outgoing).await?;
         } else if status.is_some() {
@@ -186,7 +194,7 @@ impl Sending {
             return self.enter_lost(outgoing, record, place).await.map(|()| None);
         }
         let is_internal = matches!(start, Start::Internal { .. });
-        let record = match self.accept(outgoing, start, place).await {
+        let record = match self.accept(outgoing, start, stored, place).await {
             Ok(Some(record)) => record,
             Ok(None) => {
                 self.calls.committed().await?;
@@ -257,7 +265,13 @@ impl Sending {
     }
 
     /// Returns the payment's record if it needs a first step.
-    async fn accept(&self, outgoing: &Outgoing, start: Start, place: &Arc<Place>) -> Result<Option<Record>, Error> {
+    async fn accept(
+        &self,
+        outgoing: &Outgoing,
+        start: Start,
+        stored: Stored,
+        place: &Arc<Place>,
+    ) -> Result<Option<Record>, Error> {
         self.quarantine.must_admit(&Suspect::Payment(outgoing.row.payment_id))?;
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
@@ -265,7 +279,9 @@ impl Sending {
         let (row, queue) = (outgoing.row.clone(), self.calls.queue());
         match start {
             Start::Job { job, order } => {
-                self.must_not_pay_wrapped(&job).await?;
+                if stored.inbound.is_some() {
+                    self.must_not_pay_wrapped(&job).await?;
+                }
                 let mut record = outgoing.record(job, Stage::Unapproved { order: hex::encode(order) });
                 let spare_msat = record.budget.spare_msat(record.amount_msat);
                 let accept = |locked: &CommitLock<'_>| {
@@ -388,6 +404,12 @@ impl Sending {
 
     pub(crate) async fn outbound_row(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, Error> {
         Ok(self.calls.reader().payment_in(payment_id, Direction::Outbound).await?)
+    }
+
+    pub(super) async fn stored(&self, payment_id: [u8; 32]) -> Result<Stored, Error> {
+        let rows = self.calls.reader().payments_with_id(payment_id).await?;
+        let status = |direction: Direction| rows.iter().find(|row| row.direction == direction).map(|row| row.status);
+        Ok(Stored { outbound: status(Direction::Outbound), inbound: status(Direction::Inbound) })
     }
 }
 

@@ -93,8 +93,8 @@ impl Sending {
         let (id, place) = (outgoing.row.payment_id, self.backlog.payments.enter()?);
         let _turn = self.beginning.take(&hex::encode(id)).await;
         let joins = self.accepted.get(&id).is_some();
-        let row = if joins { None } else { self.outbound_row(id).await? };
-        let mut status = row.map(|row| row.status);
+        let stored = if joins { None } else { Some(self.stored(id).await?) };
+        let mut status = stored.and_then(|it| it.outbound);
         if status == Some(PaymentStatus::Pending) {
             // It may just have ended.
             self.calls.committed().await?;
@@ -114,7 +114,8 @@ impl Sending {
             self.accepted.gateways.make_room(submission).await?;
         }
         let is_circle = share.part.path.hops.last().is_some_and(|hop| hop.pubkey == self.manager.get_our_node_id());
-        let checked = if is_circle { Ok(()) } else { self.must_not_be_wrapped(id).await };
+        let may_be_wrapped = !is_circle && stored.is_none_or(|it| it.inbound.is_some());
+        let checked = if may_be_wrapped { self.must_not_be_wrapped(id).await } else { Ok(()) };
         let key = share.key.clone();
         let accept = |locked: &CommitLock<'_>| {
             let entry = match self.accepted.get(&id) {

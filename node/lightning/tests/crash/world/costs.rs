@@ -46,6 +46,32 @@ fn a_lone_sent_payment_makes_few_commits_and_calls() {
 }
 
 #[test]
+fn paying_an_invoice_costs_no_more_than_a_keysend() {
+    let mut world = World::warmed_up();
+    let (hash, payee) = (world.payments[0].hash, &world.peers[0]);
+    let secret = payee.manager.create_inbound_payment_for_hash(hash, None, 31_536_000, None).unwrap();
+    let details = v1::InvoiceDetails {
+        node_id: payee.id.to_string(),
+        payment_hash: hex::encode(hash.0),
+        payment_secret: hex::encode(secret.0),
+        final_cltv_delta: Some(80),
+        ..Default::default()
+    };
+    let request = v1::PayInvoiceRequest {
+        details: Some(details),
+        amount_msat: Some(signed(world.payments[0].amount_msat)),
+        idempotency_key: "lone".into(),
+        wait: Some(duration(Duration::from_secs(300))),
+        ..Default::default()
+    };
+    let sending = world.ours.node.payments.sending.clone();
+    let call = world.begin_call(async move { sending.pay(request, None).await.unwrap() });
+    world.exchange_all();
+    assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
+    assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 4 });
+}
+
+#[test]
 fn a_lone_received_payment_makes_few_commits_and_calls() {
     let mut world = World::warmed_up();
     let hash = world.begin_deposit();
