@@ -13,11 +13,12 @@ readonly MAINTAINER='The Holdfast developers <maintainers@holdfast.invalid>'
 
 usage() {
   cat <<'END'
-usage: debs.sh [--small] [--version VERSION] PROGRAMS OUT
+usage: debs.sh [--small | --uncompressed] [--version VERSION] PROGRAMS OUT
 
   PROGRAMS           a folder with holdfast, holdfast-node, holdfast-signer, holdfast-front and holdfast-gateway
   OUT                where to write NAME_VERSION_ARCH.deb
   --small            compress well, and slowly
+  --uncompressed     do not compress, for tests
   --version VERSION  the packages' version [default: the one in Cargo.toml]
 END
 }
@@ -40,6 +41,7 @@ read_arguments() {
   while [ $# -gt 0 ]; do
     case $1 in
       --small) compression=(-Zxz -z6 --threads-max=1) ;;
+      --uncompressed) compression=(-Znone) ;;
       --version) [ $# -ge 2 ] || die 64 "--version needs a value: see --help"; version=$2; shift ;;
       -h | --help) usage; exit ;;
       -*) die 64 "unknown option $1: see --help" ;;
