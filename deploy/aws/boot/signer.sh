@@ -53,6 +53,7 @@ elif [ "$1" = 1 ]; then
 else
   fail "s3://$SEED_BUCKET has no seed.sealed: copy it there from signer 1"
 fi
+signer pins >/etc/holdfast/pins.toml
 start 9912
 
 if ! await_watchtower 9912; then

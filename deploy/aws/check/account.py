@@ -24,7 +24,7 @@ from cloud import (
     set_template,
     stack,
 )
-from machines import Machine, Network, Result, run
+from machines import Machine, Network, Result, run, until
 from page import STAND_INS, Page
 
 AWS, BITCOIND, OPERATOR = "10.0.0.2", "10.0.0.3", "10.0.0.4"
@@ -38,6 +38,7 @@ INSTANCES = {
     "FrontGroup": ["10.0.4.1"],
 }
 PASSWORD, WATCHTOWER_PASSWORD = "only-for-regtest", "only-for-the-signers"
+ELSEWHERE = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 SOURCES = Path(__file__).resolve().parents[3]
 # The doctor's findings that say that a protection is missing.
 MISSING = {
@@ -97,6 +98,10 @@ class Account:
 
     def mine(self, blocks: int, address: str = "") -> None:
         run(*self.chain, "generatetodescriptor", str(blocks), f"addr({address})" if address else "raw(51)")
+
+    def confirm(self, txid: str) -> None:
+        until("bitcoind has the transaction", lambda: txid in run(*self.chain, "getrawmempool").stdout)
+        self.mine(1)
 
     def client(self, service: str) -> Any:
         session = boto3.Session(ADMINISTRATOR, "none", region_name=REGION)
@@ -178,7 +183,7 @@ class Account:
             self.operator.write("/root/.config/holdfast/cli.toml", settings)
             self.run("cp operator-alice.* ca.pem ~/.config/holdfast")
             return
-        self.follow("holdfast-signer pins", on=signer)
+        shutil.copy(signer.disk / "etc/holdfast/pins.toml", self.shared)
         self.follow("cp pins.toml")
 
     @contextmanager
