@@ -3,7 +3,7 @@
 # check.sh PROGRAMS   also packages the programs in that folder, creates node.yaml in moto, and starts its instances as
 #                     containers. Needs root.
 #
-# With the folders OLD_PROGRAMS and OLD_SOURCES, it then upgrades a second stack from that release. ONLY=new or
+# With the folders OLD_PROGRAMS and OLD_SOURCES, it also upgrades a second stack from that release. ONLY=new or
 # ONLY=upgrade runs one of the two.
 set -euo pipefail
 
@@ -16,6 +16,7 @@ die() { # die <exit code> <message>
 }
 
 [ $# -eq 1 ] || die 64 "pass 'lint', or the folder of the programs"
+[[ ${ONLY:-new} =~ ^(new|upgrade)$ ]] || die 64 "there is no story '$ONLY': set ONLY to new or upgrade"
 [[ ${ONLY:-} != upgrade || -n ${OLD_PROGRAMS:-} ]] || die 64 "an upgrade needs an earlier release: pass FROM=commit to make"
 tools=$(dirname "$("$scripts/moto.sh")")
 export AWS_EC2_METADATA_DISABLED=true PYTHONDONTWRITEBYTECODE=1
@@ -36,20 +37,21 @@ done
 root=$("$here/check/root.sh")
 bitcoind=$("$scripts/bitcoind.sh")
 
-run_story() (
-  work=$(mktemp -d /var/tmp/holdfast-aws.XXXXXX)
-  cgroup=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET)/${work##*/}
-  trap 'rm -rf "$work"; [ ! -d "$cgroup" ] || find "$cgroup" -depth -type d -delete' EXIT
-  "$here/../release/debs.sh" "$programs" "$work/shared/new-packages" >/dev/null
-  if [ "$1" = upgrade ]; then
-    ln -s "$(realpath "${OLD_SOURCES:?name the sources of OLD_PROGRAMS}")" "$work/shared/old-sources"
-    SOURCE_DATE_EPOCH=$(date +%s) "$OLD_SOURCES/deploy/release/debs.sh" "$OLD_PROGRAMS" "$work/shared/old-packages" >/dev/null
-  fi
-  # This network has no way out, so nothing can reach AWS. All processes and mounts end with the first one.
-  unshare --net --mount --pid --fork --kill-child --mount-proc \
-    "$tools/python" -u "$here/check/main.py" "$1" "$work" "$root" "$bitcoind"
-)
+work=$(mktemp -d /var/tmp/holdfast-aws.XXXXXX)
+cgroup=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET)/${work##*/}
+trap 'rm -rf "$work"; [ ! -d "$cgroup" ] || find "$cgroup" -depth -type d -delete' EXIT
 
-programs=$1
-[ "${ONLY:-}" = upgrade ] || run_story new
-[[ ${ONLY:-} == new || -z ${OLD_PROGRAMS:-} ]] || run_story upgrade
+stories=${ONLY:-new${OLD_PROGRAMS:+ upgrade}}
+"$here/../release/debs.sh" "$1" "$work/new-packages" >/dev/null
+for story in $stories; do
+  shared=$work/$story/shared
+  install -d "$shared"
+  cp --archive --link "$work/new-packages" "$shared"
+  if [ "$story" = upgrade ]; then
+    ln -s "$(realpath "${OLD_SOURCES:?name the sources of OLD_PROGRAMS}")" "$shared/old-sources"
+    SOURCE_DATE_EPOCH=$(date +%s) "$OLD_SOURCES/deploy/release/debs.sh" "$OLD_PROGRAMS" "$shared/old-packages" >/dev/null
+  fi
+done
+# Each story's network has no way out, so nothing can reach AWS. All its processes and mounts end with the first one.
+xargs --max-args 1 --max-procs 2 unshare --net --mount --pid --fork --kill-child --mount-proc \
+  "$tools/python" -u "$here/check/main.py" "$work" "$root" "$bitcoind" <<<"$stories"

@@ -14,6 +14,7 @@ from types import SimpleNamespace
 from typing import Any
 from urllib.parse import parse_qs
 
+from machines import until
 from moto.cloudformation.models import CloudFormationBackend, cloudformation_backends
 from moto.cloudformation.parsing import clean_json
 from moto.core.common_models import CloudFormationModel
@@ -30,7 +31,7 @@ ACCOUNT, REGION, STACK = "123456789012", "eu-central-1", "holdfast"
 ADMINISTRATOR = "Administrator"
 SECRETS = secretsmanager_backends[ACCOUNT][REGION]
 TARGET_HEALTH = """<DescribeTargetHealthResponse><DescribeTargetHealthResult><TargetHealthDescriptions><member>
-<TargetHealth><State>{}</State></TargetHealth>
+<TargetHealth><State>healthy</State></TargetHealth>
 </member></TargetHealthDescriptions></DescribeTargetHealthResult></DescribeTargetHealthResponse>"""
 Json = dict[str, Any]
 
@@ -198,8 +199,10 @@ class Cloud:
                 start("200 OK", [("Content-Type", "text/xml")])
                 return [b"<SignalResourceResponse/>"]
             if action == "elasticloadbalancing:DescribeTargetHealth":
-                healthy = self.healthy(context["TargetGroupArn"], context["Targets.member.1.Id"])
+                # The answer waits, because the AWS CLI would ask again only after 15 seconds.
+                target = context["TargetGroupArn"], context["Targets.member.1.Id"]
+                until("the balancer uses the instance", lambda: self.healthy(*target))
                 start("200 OK", [("Content-Type", "text/xml")])
-                return [TARGET_HEALTH.format("healthy" if healthy else "initial").encode()]
+                return [TARGET_HEALTH.encode()]
         answer: Iterable[bytes] = self.moto(request, start)
         return answer

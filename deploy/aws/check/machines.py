@@ -53,7 +53,7 @@ class Machine:
         self.disk = folder / "root"
         for part in ("upper", "work", "root"):
             (folder / part).mkdir(parents=True)
-        layers = f"lowerdir={network.root},upperdir={folder}/upper,workdir={folder}/work"
+        layers = f"lowerdir={network.root},upperdir={folder}/upper,workdir={folder}/work,volatile"
         run("mount", "-t", "overlay", "-o", layers, "none", self.disk)
         variables = " ".join(f"{key}={value}" for key, value in environment.items())
         self.write("/etc/systemd/system.conf.d/check.conf", f"[Manager]\nDefaultEnvironment={variables}\n")
@@ -68,7 +68,7 @@ class Machine:
         run("ip", "-netns", name, "-batch", "-", stdin=f"link set lo up\nlink set eth0 up\n{added}")
         self.firewall()
 
-        cgroup = Path("/sys/fs/cgroup") / network.work.name / name
+        cgroup = Path("/sys/fs/cgroup") / network.work.parent.name / network.work.name / name
         cgroup.mkdir(parents=True)
         nspawn = [
             *("systemd-nspawn", "--quiet", "--boot", "--register=no", "--keep-unit", "--console=passive"),

@@ -1,4 +1,4 @@
-"""main.py new|upgrade WORK ROOT BITCOIND: runs the steps of one story against moto. check.sh starts it."""
+"""main.py WORK ROOT BITCOIND new|upgrade: runs the steps of one story against moto. check.sh starts it."""
 
 import sys
 from pathlib import Path
@@ -9,9 +9,10 @@ from account import Account
 
 
 def main() -> None:
-    account = Account(*map(Path, sys.argv[2:]))
+    work, root, bitcoind, name = sys.argv[1:]
+    account = Account(Path(work, name), Path(root), Path(bitcoind))
     try:
-        for step in {"new": story.STEPS, "upgrade": upgrade.STEPS}[sys.argv[1]]:
+        for step in {"new": story.STEPS, "upgrade": upgrade.STEPS}[name]:
             step(account)
     except AssertionError:
         for machine in account.network.machines:

@@ -3,15 +3,30 @@
 import json
 
 import services
-from account import DATABASES, Account, passed
+from account import DATABASES, ELSEWHERE, Account, passed
 from cloud import find_database_again, physical, resources, stack
 from machines import until
 
 
-def restore_the_database(account: Account) -> None:
+def lose_a_withdrawal(account: Account) -> None:
+    withdrawal = f"wallet send {ELSEWHERE} 1btc --idempotency-key after-the-backup"
     assert account.holdfast("invoice create 5sat before-the-backup")
     services.back_up(account.host, "NodeDatabase")
-    assert account.holdfast("invoice create 5sat after-the-backup")
+    txid = account.holdfast(withdrawal)["txid"]
+    account.confirm(txid)
+    restore_the_database(account)
+
+    until("the doctor notices the lost commits", lambda: "database-behind" in account.findings())
+    assert account.holdfast("database accept-loss --yes")["was_behind"]
+    assert account.holdfast("recover --channel-backup channels.json --yes")
+    assert account.holdfast(withdrawal)["txid"] == txid
+    assert account.holdfast("database decide --rest --failed") is not None
+    assert account.holdfast("invoice create 5sat restored")
+    assert "before-the-backup" in str(account.holdfast("invoice list"))
+    passed("the node notices the lost commits, does not pay the lost withdrawal twice, and works again")
+
+
+def restore_the_database(account: Account) -> None:
     account.follow("sudo cp /var/lib/holdfast-monitor")
     assert json.loads((account.shared / "channels.json").read_text())["node_id"] == account.node_id
 
@@ -39,16 +54,3 @@ def restore_the_database(account: Account) -> None:
     services.restore(account.host, "NodeDatabase")
     account.launch("ReplicaGroup")
     passed("the restored database has the old host name, and a new replica uses it without an update")
-
-
-def accept_the_loss(account: Account) -> None:
-    until("the doctor notices the lost commits", lambda: "database-behind" in account.findings())
-    for command in (
-        "database accept-loss --yes",
-        "recover --channel-backup channels.json --yes",
-        "database decide --rest --failed",
-        "invoice create 5sat restored",
-    ):
-        assert account.holdfast(command) is not None, command
-    assert "before-the-backup" in str(account.holdfast("invoice list"))
-    passed("the node notices the lost commits, and works again after the steps of a restore")

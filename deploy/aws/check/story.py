@@ -1,12 +1,14 @@
 """Creates a new stack by docs/how-to/aws.md, and breaks its parts one after another."""
 
 import json
+from concurrent.futures import ThreadPoolExecutor
 
 import services
 from account import (
     BALANCERS,
     BITCOIND,
     DATABASES,
+    ELSEWHERE,
     SOURCES,
     WATCHTOWER,
     WATCHTOWER_PORT,
@@ -23,10 +25,9 @@ from cloud import (
     stack,
 )
 from machines import Machine, until
-from restore import accept_the_loss, restore_the_database
+from restore import lose_a_withdrawal
 
 RETAINED = ("KMS::Key", "S3::Bucket", "S3::BucketPolicy", "RDS::DBInstance", "SecretsManager::Secret")
-ELSEWHERE = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 
 
 def follows(account: Account, front: Machine) -> bool:
@@ -100,8 +101,9 @@ def start_the_instances(account: Account) -> None:
     assert node_id(second) == node
     passed(f"both signers run as node {node}")
 
-    for _ in range(2):
-        account.launch("ReplicaGroup")
+    # A new group starts its instances at once, so both find an empty database.
+    with ThreadPoolExecutor() as pool:
+        list(pool.map(account.launch, ["ReplicaGroup"] * 2))
     front = account.launch("FrontGroup")
     assert services.is_up(account.host, "PeerListener", front.address), (
         "the front signalled before the balancer used it"
@@ -128,8 +130,7 @@ def check_the_protections(account: Account) -> None:
     monitor = "holdfast --config holdfast-setup/monitor.internal/monitor.toml"
     refused = account.run(f"{monitor} --json wallet send {ELSEWHERE} 40btc", check=False)
     assert refused.returncode == 77, refused
-    assert account.holdfast(f"wallet send {ELSEWHERE} 40btc")["txid"]
-    account.mine(1)
+    account.confirm(account.holdfast(f"wallet send {ELSEWHERE} 40btc")["txid"])
     until("the doctor misses no protection", lambda: not account.missing_protections())
     findings = account.findings()
     assert "outage" not in findings.values(), findings
@@ -232,7 +233,6 @@ STEPS = (
     install_the_monitor,
     check_who_reaches_what,
     change_the_passwords_and_the_leader,
-    restore_the_database,
-    accept_the_loss,
+    lose_a_withdrawal,
     replace_the_signers,
 )

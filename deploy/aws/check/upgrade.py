@@ -61,10 +61,21 @@ def let_a_replica_fail(account: Account) -> None:
 
 def upgrade(account: Account) -> None:
     update = Update(account)
-    for resource in ("Signer1", "Signer2", "ReplicaGroup"):
+    for resource, program in (("Signer1", "signer"), ("Signer2", "signer"), ("ReplicaGroup", "node")):
         account.launch(resource)
-        old, new = (each.shell("cat /etc/holdfast/*.toml").stdout for each in account.running[resource])
+        old, new = (each.shell(f"cat /etc/holdfast/{program}.toml").stdout for each in account.running[resource])
         assert old == new, (old, new)
+
+    # If a later replica failed, CloudFormation would start old ones on a database that a new one has migrated.
+    older, newer = account.running["ReplicaGroup"]
+    older.shell("systemctl stop holdfast-node")
+    invoice(account, "migrated")
+    older.shell("systemctl start holdfast-node")
+    newer.shell("systemctl stop holdfast-node")
+    invoice(account, "older-again")
+    newer.shell("systemctl start holdfast-node")
+    passed("an old replica still leads after a new one has")
+
     update.complete()
     invoice(account, "upgraded")
     assert account.holdfast("info")["node_id"] == account.node_id
