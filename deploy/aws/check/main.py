@@ -1,5 +1,6 @@
 """main.py WORK ROOT BITCOIND new|upgrade: runs the steps of one story against moto. check.sh starts it."""
 
+import signal
 import sys
 from pathlib import Path
 
@@ -9,6 +10,8 @@ from account import Account
 
 
 def main() -> None:
+    # The first process of a namespace ignores every signal for which it has no handler.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     work, root, bitcoind, name = sys.argv[1:]
     account = Account(Path(work, name), Path(root), Path(bitcoind))
     try:
