@@ -15,4 +15,4 @@ mod seeds;
 mod send_once;
 pub mod taproot;
 mod wallet;
-mod withdrawal_histories;
+pub mod withdrawal_histories;

@@ -74,17 +74,19 @@ fn the_ledger_agrees_with_bitcoind_and_the_peers_after_every_step_of_a_random_hi
     for_each_seed("ledger", run);
 }
 
-async fn run(seed: u64, rounds: u64) {
+async fn run(seed: u64, rounds: u64) -> usize {
     let scene = Scene::with_channels().await.unwrap();
     deposit_many(&scene, 60, 1500).await.unwrap();
     let since = scene.bitcoind().height().await.unwrap();
     let judge = Judge::new(&scene).await.unwrap();
     let rng = fastrand::Rng::with_seed(seed);
     let mut history = History { scene: &scene, rng, judge, began: Instant::now(), withdrawal: None };
+    let mut taken = 0;
     // Each round has every kind of step.
     for _ in 0..rounds {
         let mut steps = [&MOVES[..], &EVENTS, &[Step::Channel, Step::Restore]].concat();
         history.rng.shuffle(&mut steps);
+        taken += steps.len();
         for step in steps {
             scene.explain(history.take(step).await).unwrap();
             history.judge.agrees().await.unwrap();
@@ -96,6 +98,7 @@ async fn run(seed: u64, rounds: u64) {
     if seed.is_multiple_of(2) {
         scene.explain(history.lose_database().await).unwrap();
     }
+    taken
 }
 
 struct History<'a> {
@@ -157,7 +160,7 @@ impl History<'_> {
     }
 
     fn tell(&self, what: &str) {
-        println!("{:6.1} s  {what}", self.began.elapsed().as_secs_f64());
+        super::seeds::tell(self.began, what);
     }
 
     fn pick(&mut self, steps: &[Step]) -> Step {

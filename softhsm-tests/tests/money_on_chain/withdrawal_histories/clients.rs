@@ -1,5 +1,7 @@
 //! The node's users: an exchange's program that withdraws through a gateway, and an operator with the `holdfast` command.
 
+use std::fmt;
+
 use anyhow::{Context, Result, bail};
 use bitcoin::Txid;
 use holdfast_local::{Gateway, Probe, wait::wait_for};
@@ -37,8 +39,17 @@ pub enum Request {
 pub enum Answer {
     Sent(Txid, Value),
     Refused(String),
-    MayBeSent,
+    MayBeSent(String),
     NothingToConsolidate,
+}
+
+impl fmt::Display for Answer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sent(txid, _) => write!(f, "{:.8}", txid.to_string()),
+            other => write!(f, "{other:?}"),
+        }
+    }
 }
 
 pub struct Clients<'a> {
@@ -46,14 +57,21 @@ pub struct Clients<'a> {
     rest: Rest,
     /// False for version 0.6 in `HOLDFAST_PROGRAMS`, which then gets plain bumps.
     has_chain_flag: bool,
-    _gateway: Gateway,
+    gateway: Gateway,
 }
 
 impl<'a> Clients<'a> {
     pub async fn start(scene: &'a Scene) -> Result<Self> {
         let gateway = scene.start_gateway("gateway-1", "").await?;
-        let has_chain_flag = String::from_utf8(scene.cli(&["wallet", "bump", "--help"]).stdout)?.contains("--chain");
-        Ok(Self { scene, rest: Rest::with_role(&gateway, "spend", &[])?, has_chain_flag, _gateway: gateway })
+        let has_chain_flag = has_chain_flag(scene);
+        Ok(Self { scene, rest: Rest::with_role(&gateway, "spend", &[])?, has_chain_flag, gateway })
+    }
+
+    /// Continues with the programs that an upgrade has installed.
+    pub async fn restart(&mut self) -> Result<()> {
+        self.has_chain_flag = has_chain_flag(self.scene);
+        self.gateway.stop()?;
+        self.gateway.start().await
     }
 
     pub async fn ask(&self, request: &Request) -> Result<Answer> {
@@ -89,7 +107,7 @@ impl<'a> Clients<'a> {
             Ok(match Code::from_i32(answer["code"].as_i64().unwrap_or(0) as i32) {
                 Code::Ok => Probe::Ready(Answer::Sent(text(&answer["txid"]).parse()?, answer)),
                 Code::InvalidArgument | Code::FailedPrecondition => Probe::Ready(Answer::Refused(message)),
-                Code::Internal if message.contains("may be sent") => Probe::Ready(Answer::MayBeSent),
+                Code::Internal if message.contains("may be sent") => Probe::Ready(Answer::MayBeSent(message)),
                 Code::Unavailable => Probe::Waiting(message),
                 _ => Probe::Hopeless(answer.to_string()),
             })
@@ -116,4 +134,8 @@ impl<'a> Clients<'a> {
             _ => bail!("{}: {error}", output.status),
         }
     }
+}
+
+fn has_chain_flag(scene: &Scene) -> bool {
+    String::from_utf8_lossy(&scene.cli(&["wallet", "bump", "--help"]).stdout).contains("--chain")
 }

@@ -212,6 +212,21 @@ impl Facts {
         cluster
     }
 
+    /// One line about the mempool, the unconfirmed transactions and the signer's totals, to explain a finding.
+    pub fn summary(&self) -> String {
+        let open = self.signed.iter().filter(|txid| self.is_open(**txid)).map(|txid| {
+            let place = if self.mempool.contains(txid) { "in" } else { "outside" };
+            let loss = if self.forgotten.contains(txid) { " and forgotten" } else { "" };
+            format!("{:.8} is {place} the mempool{loss}", txid.to_string())
+        });
+        let totals = [CAP, FEE_BUDGET, ALLOWANCE].map(|name| {
+            let Limit { used_sat, limit_sat, .. } = self.limit(name);
+            format!("{name} has used {used_sat} of {limit_sat} sat")
+        });
+        let parts: Vec<_> = open.chain(totals).collect();
+        format!("at height {}, the floor is {:.1} sat/vB; {}", self.tip, self.floor, parts.join("; "))
+    }
+
     /// One line about a signed transaction, for the history's log.
     pub fn describe(&self, txid: Txid) -> String {
         let tx = self.tx(txid);

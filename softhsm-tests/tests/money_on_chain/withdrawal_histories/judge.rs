@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Error, Result, anyhow, ensure};
 use bitcoin::{TxOut, Txid};
 use holdfast_softhsm_tests::rest::number;
 use serde_json::{Value, json};
@@ -32,8 +32,8 @@ pub struct Judge {
 }
 
 impl Judge {
-    /// Judges calls that ran at the same time, by the facts before and after them.
-    pub fn hear(&mut self, before: &Facts, facts: &Facts, calls: &[(Request, Answer)]) -> Result<()> {
+    /// Judges calls that ran at the same time, by the facts before and after them. Returns the findings.
+    pub fn hear(&mut self, before: &Facts, facts: &Facts, calls: &[(Request, Answer)]) -> Vec<Error> {
         let new = &facts.signed[self.judged..];
         self.judged = facts.signed.len();
         for (_, answer) in calls {
@@ -49,34 +49,38 @@ impl Judge {
             }
             _ => (None, false),
         });
+        let mut findings = Vec::new();
         for (request, answer) in &calls {
-            self.hear_one(before, facts, request, answer).with_context(|| format!("{request:?}"))?;
+            findings
+                .extend(self.hear_one(before, facts, request, answer).with_context(|| format!("{request:?}")).err());
         }
 
-        for txid in new {
-            ensure!(self.published.contains(txid), "{txid} was signed, but no answer names it");
+        for txid in new.iter().filter(|txid| !self.published.contains(*txid)) {
+            findings.push(anyhow!("{txid} was signed, but no answer names it"));
         }
         if new.is_empty() {
             for name in [CAP, FEE_BUDGET, ALLOWANCE] {
                 let charged_sat = facts.limit(name).used_sat.saturating_sub(before.limit(name).used_sat);
-                ensure!(charged_sat == 0, "nothing new was signed, but {name} was charged {charged_sat} sat");
+                if charged_sat > 0 {
+                    findings.push(anyhow!("nothing new was signed, but {name} was charged {charged_sat} sat"));
+                }
             }
-            return Ok(());
+        } else {
+            findings.extend(self.check_orders(facts).err());
+            findings.extend(self.check_totals(facts).err());
         }
-        self.check_orders(facts)?;
-        self.check_totals(facts)
+        findings
     }
 
     /// Demands that every accepted withdrawal has confirmed. `asked` are the facts at the clients' last repeat.
-    pub fn check_paid(&self, asked: &Facts, facts: &Facts, unbumpable: &[Txid]) -> Result<()> {
+    pub fn check_paid(&self, asked: &Facts, facts: &Facts, unbumpable: &[Txid]) -> Vec<Error> {
+        let mut findings = Vec::new();
         let mut owed = Vec::new();
         for (key, it) in self.withdrawals.iter().enumerate().filter(|(_, it)| it.is_accepted) {
             if it.is_paid(facts) {
                 owed.extend(&it.outputs);
-            } else {
-                let is_excused = it.is_excused(asked, facts) || it.txid.is_some_and(|txid| unbumpable.contains(&txid));
-                ensure!(is_excused, "withdrawal {key} has a txid and no money: {:?}", it.versions);
-                println!("          withdrawal {key} is unpaid, and an exception applies");
+            } else if !it.is_excused(asked, facts) && it.txid.is_none_or(|txid| !unbumpable.contains(&txid)) {
+                findings.push(anyhow!("withdrawal {key} has a txid and no money: {:?}", it.versions));
             }
         }
         let confirmed = facts.signed.iter().filter(|txid| facts.is_confirmed(**txid));
@@ -84,8 +88,10 @@ impl Judge {
         owed.sort();
         paid.sort();
         let amounts = |outputs: &[&TxOut]| outputs.iter().map(|output| output.value.to_sat()).collect::<Vec<_>>();
-        ensure!(owed == paid, "the answers promise {:?}, and the chain pays {:?}", amounts(&owed), amounts(&paid));
-        Ok(())
+        if owed != paid {
+            findings.push(anyhow!("the answers promise {:?}, and the chain pays {:?}", amounts(&owed), amounts(&paid)));
+        }
+        findings
     }
 
     fn hear_one(&mut self, before: &Facts, facts: &Facts, request: &Request, answer: &Answer) -> Result<()> {
@@ -93,7 +99,7 @@ impl Judge {
             (Request::Withdraw { key, .. }, Answer::Sent(txid, fields)) => {
                 self.withdrawals[*key].hear_sent(before, facts, *txid, fields)?;
             }
-            (Request::Withdraw { key, .. }, Answer::MayBeSent) => {
+            (Request::Withdraw { key, .. }, Answer::MayBeSent(_)) => {
                 let it = &mut self.withdrawals[*key];
                 ensure!(it.is_lost(facts), "it \"may be sent\", but no restore has lost it");
                 let is_final = it.versions.iter().any(|txid| facts.confirmations(*txid) >= FINAL);

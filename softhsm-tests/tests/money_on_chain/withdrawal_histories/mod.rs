@@ -6,14 +6,14 @@
 //!
 //! `make histories ONLY=withdrawals` plays more and longer histories. Keep each finding as a script here.
 
-mod clients;
-mod facts;
+pub mod clients;
+pub mod facts;
 mod judge;
-mod network;
+pub mod network;
 mod player;
 mod reasons;
-mod steps;
-mod tap;
+pub mod steps;
+pub mod tap;
 
 use self::{
     player::play,
@@ -26,6 +26,7 @@ fn p2_random_withdrawals_are_refused_at_no_cost_or_paid_once() {
     for_each_seed("withdrawals", async |seed, rounds| {
         let (coins, steps) = steps::generate(seed, rounds);
         play(&coins, &steps).await;
+        steps.len()
     });
 }
 

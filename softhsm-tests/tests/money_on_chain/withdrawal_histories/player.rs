@@ -2,7 +2,7 @@
 
 use std::{pin::pin, time::Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Error, Result, ensure};
 use bitcoin::{Address, Amount, OutPoint, Txid, consensus::encode::serialize_hex};
 use futures::future::{Either, select, try_join, try_join_all};
 use holdfast_local::{Deployment, Probe, market::miner, programs::Programs, wait::wait_for};
@@ -18,8 +18,9 @@ use super::{
     steps::{Call, Fault, Moment, Rate, Step},
     tap::Tap,
 };
+use crate::money_on_chain::seeds;
 
-/// Plays a history on a wallet with these coins. Panics at the first finding.
+/// Plays a history on a wallet with these coins. It goes on after a finding, and panics with all of them at the end.
 pub async fn play(coins_sat: &[u64], steps: &[Step]) {
     let needs_standby =
         steps.iter().any(|step| matches!(step, Step::Crash | Step::Ask(_, Some((_, Fault::KillLeader)))));
@@ -28,10 +29,10 @@ pub async fn play(coins_sat: &[u64], steps: &[Step]) {
     let history = async {
         let mut player = Player::start(&scene).await?;
         player.deposit(coins_sat).await?;
-        for step in steps.iter().chain(&[Step::Rescue, Step::Mine(FINAL), Step::Rescue]) {
-            player.take(step).await?;
-        }
-        player.repeat_all(Rate::Price(0), |it, _| it.is_accepted).await
+        let ended = player.take_all(steps).await;
+        player.note(ended.err());
+        ensure!(player.findings.is_empty(), "the first finding may cause the others:\n{}", player.findings.join("\n"));
+        Ok(())
     };
     scene.explain(Box::pin(history).await).unwrap();
 }
@@ -43,6 +44,7 @@ struct Player<'a> {
     tap: Tap,
     facts: Facts,
     judge: Judge,
+    findings: Vec<String>,
     backup: Option<Backup>,
     began: Instant,
 }
@@ -62,7 +64,17 @@ impl<'a> Player<'a> {
         scene.start_holdfast().await?;
         let clients = Clients::start(scene).await?;
         let facts = Facts::new(scene).await?;
-        Ok(Self { scene, clients, network, tap, facts, judge: Judge::default(), backup: None, began })
+        Ok(Self {
+            scene,
+            clients,
+            network,
+            tap,
+            facts,
+            judge: Judge::default(),
+            findings: Vec::new(),
+            backup: None,
+            began,
+        })
     }
 
     async fn deposit(&mut self, coins_sat: &[u64]) -> Result<()> {
@@ -82,6 +94,13 @@ impl<'a> Player<'a> {
         }
         self.scene.mine(1).await?;
         self.observe().await
+    }
+
+    async fn take_all(&mut self, steps: &[Step]) -> Result<()> {
+        for step in steps.iter().chain(&[Step::Rescue, Step::Mine(FINAL), Step::Rescue]) {
+            self.take(step).await?;
+        }
+        self.repeat_all(Rate::Price(0), |it, _| it.is_accepted).await
     }
 
     async fn take(&mut self, step: &Step) -> Result<()> {
@@ -165,10 +184,7 @@ impl<'a> Player<'a> {
         self.backup = backup.or(self.backup.take());
         let calls: Vec<_> = requests.into_iter().zip(answers).collect();
         for (request, answer) in &calls {
-            match answer {
-                Answer::Sent(txid, _) => self.tell(&format!("{request:?}: {:.8}", txid.to_string())),
-                other => self.tell(&format!("{request:?}: {other:?}")),
-            }
+            self.tell(&format!("{request:?}: {answer}"));
         }
         self.observe().await?;
         for (request, answer) in &calls {
@@ -178,10 +194,12 @@ impl<'a> Player<'a> {
             let is_cheap_package = matches!(request, Request::Bump { rate, .. } if (*rate as f64) < before.floor)
                 && self.facts.package(txid).len() > 1;
             if !before.signed.contains(&txid) && !is_cheap_package {
-                self.relayed(txid).await?;
+                let relayed = self.relayed(txid).await;
+                self.note(relayed.err());
             }
         }
-        self.judge.hear(&before, &self.facts, &calls)?;
+        let findings = self.judge.hear(&before, &self.facts, &calls);
+        self.note(findings);
         Ok(calls.into_iter().find_map(|(_, answer)| if let Answer::Refused(why) = answer { Some(why) } else { None }))
     }
 
@@ -347,11 +365,28 @@ impl<'a> Player<'a> {
         if has_debts {
             self.mine(1).await?;
         }
-        self.judge.check_paid(&asked, &self.facts, &unbumpable)
+        for (key, _) in self.judge.withdrawals.iter().enumerate().filter(|(_, it)| is_owed(it, &self.facts)) {
+            self.tell(&format!("  withdrawal {key} is still unpaid"));
+        }
+        self.note(self.judge.check_paid(&asked, &self.facts, &unbumpable));
+        Ok(())
+    }
+
+    fn note(&mut self, findings: impl IntoIterator<Item = Error>) {
+        let known = self.findings.len();
+        for finding in findings.into_iter().map(|finding| format!("{finding:#}")) {
+            if !self.findings.contains(&finding) {
+                self.tell(&format!("FINDING: {finding}"));
+                self.findings.push(finding);
+            }
+        }
+        if self.findings.len() > known {
+            self.tell(&format!("  {}; the logs are in {}", self.facts.summary(), self.scene.logs().display()));
+        }
     }
 
     fn tell(&self, what: &str) {
-        println!("{:6.1} s  {what}", self.began.elapsed().as_secs_f64());
+        seeds::tell(self.began, what);
     }
 }
 
