@@ -10,7 +10,7 @@ mod input;
 mod offers;
 mod once;
 mod orders;
-mod quorum;
+pub mod quorum;
 mod reach;
 mod refusals;
 mod routes;

@@ -418,7 +418,7 @@ async fn approve(scene: &Scene, sat: u64) -> Result<()> {
 }
 
 /// Makes the keys and the policy.
-async fn set_up(scene: &Scene) -> Result<Gateway> {
+pub async fn set_up(scene: &Scene) -> Result<Gateway> {
     let mut policy = "[quorum]\napprovals = 2\nof = ['ann', 'ben', 'cem']\n\
                       [[tier]]\napprovals = 1\nof = ['shop']\ndaily_sat = 20000\n[approvers]\n"
         .to_owned();
@@ -442,7 +442,7 @@ async fn set_up(scene: &Scene) -> Result<Gateway> {
     Ok(gateway)
 }
 
-fn run_as(scene: &Scene, name: &str, arguments: &[&str]) -> Result<Value> {
+pub fn run_as(scene: &Scene, name: &str, arguments: &[&str]) -> Result<Value> {
     let (mut command, token) = (scene.holdfast(arguments), scene.token());
     if name == "cem" {
         let set = |key| format!("HOLDFAST_CLI__APPROVAL_TOKEN__{key}");
@@ -455,7 +455,7 @@ fn run_as(scene: &Scene, name: &str, arguments: &[&str]) -> Result<Value> {
 }
 
 /// The order for this amount and a routing fee limit of at most 5 %.
-async fn waiting(scene: &Scene, sat: u64) -> Result<Value> {
+pub async fn waiting(scene: &Scene, sat: u64) -> Result<Value> {
     let is_listed = async || {
         let list = scene.ok(&["order", "list"]);
         let fits = |order: &&Value| {

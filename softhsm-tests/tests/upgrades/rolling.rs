@@ -170,21 +170,21 @@ async fn p8_a_guard_with_a_bound_continues_with_payments_in_flight() {
 }
 
 /// Describes the standard node, if the release has one.
-fn as_released() -> Builder {
-    if ["88b5f24", "a27aec8", "d57b3a5"].iter().any(|commit| crate::upgrades::release().ends_with(commit)) {
+pub fn as_released() -> Builder {
+    if crate::upgrades::is_before("0.4") {
         return Deployment::builder().without(Protection::All, "this release's `init` writes none");
     }
     Deployment::builder()
 }
 
-fn install_node(programs: &Programs, installed: &Programs) {
+pub fn install_node(programs: &Programs, installed: &Programs) {
     install(&programs.node, &installed.node);
     install(&programs.front, &installed.front);
     install(&programs.cli, &installed.cli);
 }
 
 /// Processes that run keep their program until they are restarted.
-fn install(program: &Path, place: &Path) {
+pub fn install(program: &Path, place: &Path) {
     let link = place.with_extension("new");
     symlink(program.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", program.display())), &link).unwrap();
     fs::rename(link, place).unwrap();
