@@ -105,8 +105,10 @@ impl Onchain {
     }
 
     /// Restores the records of a replacement that the database has lost, and that the wallet has found in the mempool.
-    pub(super) fn adopt_replacement(&self, txid: Txid) {
-        if let Some(originals) = self.unrecorded_originals(txid) {
+    /// It may be anywhere in the chain of `bumped`. Without its records, it would pass for a funding and pin its ancestors.
+    pub(super) fn adopt_replacement(&self, bumped: Txid) {
+        for txid in self.wallet.chain(bumped, |_| true).unwrap_or_else(|_| vec![bumped]) {
+            let Some(originals) = self.unrecorded_originals(txid) else { continue };
             let drains = if let [only] = originals[..] { self.drains(only) } else { None };
             self.record_send(txid, drains.as_deref(), &originals);
         }

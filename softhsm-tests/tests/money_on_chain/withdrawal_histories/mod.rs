@@ -77,6 +77,13 @@ async fn a_chain_resumes_and_grows_after_its_first_withdrawal_has_beaten_the_mer
     play(&[BTC / 10; 2], &steps).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn one_bump_pays_a_chain_after_a_restore_has_lost_the_replacement_of_its_last_withdrawal() {
+    let [first, second] = [0, 1].map(|payee| withdraw(payee, BTC / 100));
+    let bump = Step::Ask(vec![Call::Bump { pick: 1, chain: false, rate: Rate::Price(5) }], None);
+    play(&[BTC], &[first, second, Step::BackUp, bump, Step::Price(30), Step::Restore]).await;
+}
+
 fn merge() -> Step {
     Step::Ask(vec![Call::Bump { pick: 0, chain: true, rate: Rate::Price(5) }], None)
 }
