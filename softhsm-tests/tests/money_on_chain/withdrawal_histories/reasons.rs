@@ -67,8 +67,12 @@ fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str)
     if needs_child && is_cluster_full(why) {
         return cluster.len() >= facts.cluster_limit;
     }
-    let replaced: BTreeSet<Txid> =
-        if chain || needs_child { cluster.iter().copied().filter(is_ours).collect() } else { [txid].into() };
+    // The cluster also has the earlier versions of its members, whose fees and change no longer count.
+    let is_current = |member: &Txid| is_ours(member) && !facts.enemies(*member).any(|enemy| facts.is_public(enemy));
+    let mut replaced = BTreeSet::from([txid]);
+    if chain || needs_child {
+        replaced.extend(cluster.iter().copied().filter(is_current));
+    }
     if why.contains("must be at least") || why.contains("already pays") {
         // BIP 125 demands 1 sat/vB more.
         return fees_sat(facts, &replaced) + size_vb(facts, &replaced) >= rate * size_vb(facts, &replaced);
