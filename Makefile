@@ -50,6 +50,8 @@
 
 CARGO ?= cargo
 SCRIPTS := deploy/local/scripts
+# Runs a command without the user's umask, locale and variables for Postgres.
+PLAIN := $(SCRIPTS)/environment.sh
 DEPLOYMENTS := $(CARGO) test --workspace --test deployments --
 BUILT := $(or $(CARGO_TARGET_DIR),target)
 # With these selected too, dependencies get the features that they have in the whole workspace, and are not built again.
@@ -63,6 +65,10 @@ export MALLOC_CONF ?= thp:always,metadata_thp:always
 export CARGO_BUILD_JOBS := $(or $(CARGO_BUILD_JOBS),$(shell $(SCRIPTS)/jobs.sh 2100))
 # Debian installs some servers there, and leaves those folders off the PATH of users other than root.
 export PATH := $(PATH):/usr/sbin:/sbin
+# The PATH also lacks Postgres' own RPM packages, and Rust in the shell that has just installed it.
+PATH := $(PATH)$(addprefix :,$(lastword $(sort $(wildcard /usr/pgsql-*/bin)))):$(or $(CARGO_HOME),$(HOME)/.cargo)/bin
+# With this variable, `cd` prints into the output of a script.
+unexport CDPATH
 
 # Until SoftHSM is installed, the path in .cargo/config.toml applies.
 SOFTHSM := $(shell $(SCRIPTS)/softhsm.sh)
@@ -113,8 +119,9 @@ build: system-build
 
 # Builds bitcoind at the same time as Holdfast, with lower priority.
 demo: system-demo
-	@$(MAKE) --jobs=2 --no-print-directory bitcoind build
-	@$(BUILT)/debug/holdfast-demo $(if $(KEEP),--keep)
+	@$(PLAIN) $(SCRIPTS)/obstacles.sh 3000
+	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory bitcoind build
+	@$(PLAIN) "$$($(SCRIPTS)/target.sh)/debug/holdfast-demo" $(if $(KEEP),--keep)
 
 LONG_TESTS = $(shell grep '^\w' $(SCRIPTS)/long-tests.txt)
 
@@ -124,17 +131,19 @@ build-tests: system-build
 
 # The set-up runs beside the build.
 test: system-test
-	@$(MAKE) --jobs=3 --no-print-directory build-tests bitcoind tools
-	$(if $(ONLY),,$(SCRIPTS)/doc-tests.sh $(SAME_FEATURES))
-	$(SCRIPTS)/test.sh --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
+	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
+	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build-tests bitcoind tools
+	$(if $(ONLY),,$(PLAIN) $(SCRIPTS)/doc-tests.sh $(SAME_FEATURES))
+	$(PLAIN) $(SCRIPTS)/test.sh --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
 
 CORE_TESTS := $(patsubst %,custody::pkcs11%::,_keys _processes _sealed) custody::pkcs11:: \
 	keys_stay::two_tokens:: takeovers::frozen:: p7_a_node_fails_over_on_pkcs11
 
 test-core: system-demo
-	@$(MAKE) --jobs=2 --no-print-directory bitcoind build
-	$(CARGO) test $(SAME_FEATURES) --package=holdfast-proto --lib -- tls::
-	$(CARGO) test --workspace --test signer --test deployments -- $(CORE_TESTS)
+	@$(PLAIN) $(SCRIPTS)/obstacles.sh 3500
+	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory bitcoind build
+	$(PLAIN) $(CARGO) test $(SAME_FEATURES) --package=holdfast-proto --lib -- tls::
+	$(PLAIN) $(CARGO) test --workspace --test signer --test deployments -- $(CORE_TESTS)
 	@$(SCRIPTS)/has.sh landlock || echo "The tests' signers were NOT CONFINED, because this kernel lacks the Landlock of Linux 6.7."
 
 .PHONY: test-long

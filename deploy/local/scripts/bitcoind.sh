@@ -6,6 +6,9 @@
 set -euo pipefail
 
 readonly PACKAGE=libbitcoinkernel-sys
+# Older versions lack package relay.
+readonly OLDEST=28
+readonly INSTEAD="or put a bitcoind of version $OLDEST or newer on PATH"
 VERSION=0.4.1 SHA256=345d18a1ce19a1becfcaaa066e3a60e9c7813ef5c23ea8c20704ca4ba1a46339
 
 if [ "${1:-}" = --older ]; then
@@ -13,15 +16,20 @@ if [ "${1:-}" = --older ]; then
 elif [ -n "${HOLDFAST_BITCOIND:-}" ]; then
   [ -x "$HOLDFAST_BITCOIND" ] || { echo "HOLDFAST_BITCOIND=$HOLDFAST_BITCOIND is not an executable program" >&2; exit 72; }
   echo "$HOLDFAST_BITCOIND"; exit 0
-elif found=$(command -v bitcoind); then echo "$found"; exit 0; fi
+elif found=$(command -v bitcoind); then
+  if [[ $("$found" -nosettings -version) =~ \ v([0-9]+)\. ]] && ((BASH_REMATCH[1] >= OLDEST)); then echo "$found"; exit 0; fi
+  echo "bitcoind: ignoring $found, which does not report version $OLDEST or newer" >&2
+fi
 
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/bitcoind-$VERSION
 if [ -x "$cache/bitcoind" ]; then echo "$cache/bitcoind"; exit 0; fi
 [ "${1:-}" != --find ] || exit 1
 
-for tool in cmake ninja c++ cargo; do
+for tool in cmake ninja cargo; do
   command -v "$tool" >/dev/null || { echo "building bitcoind needs $tool: run 'make system' first" >&2; exit 69; }
 done
+CXX=$("$(dirname "$0")/compiler.sh")
+export CXX
 
 mkdir -p "$cache"
 exec 9>"$cache/lock"
@@ -65,18 +73,20 @@ if [ ! -e "$source/src/ipc/exception.h" ]; then
   mkdir -p "$work/out/src/ipc"
   printf '#include <exception>\nnamespace ipc { struct Exception : std::exception {}; }\n' >"$work/out/src/ipc/exception.h"
 fi
+# CMake would keep the compiler of an attempt that has failed.
+rm -f "$work/out/CMakeCache.txt"
 cmake -S "$source" -B "$work/out" -G Ninja -DCMAKE_BUILD_TYPE=None \
   -DCMAKE_UNITY_BUILD=ON -DCMAKE_UNITY_BUILD_BATCH_SIZE=16 -DCMAKE_PROJECT_BitcoinCore_INCLUDE="$work/unity.cmake" \
   -DCMAKE_C_FLAGS=-O1 -DCMAKE_CXX_FLAGS='-O0 -ffunction-sections' -DCMAKE_EXE_LINKER_FLAGS=-Wl,--gc-sections \
   -DAPPEND_CXXFLAGS='-w -fno-stack-protector -fcf-protection=none -fno-stack-clash-protection' \
   -DENABLE_WALLET=OFF -DWITH_EMBEDDED_ASMAP=OFF -DENABLE_IPC=OFF -DENABLE_EXTERNAL_SIGNER=OFF -DWITH_ZMQ=OFF \
   -DBUILD_BITCOIN_BIN=OFF -DBUILD_TESTS=OFF -DBUILD_BENCH=OFF -DBUILD_TX=OFF -DBUILD_UTIL=OFF >"$work/configure.log" 2>&1 ||
-  { tail -n 20 "$work/configure.log" >&2; echo "bitcoind: cmake failed, see $work/configure.log" >&2; exit 70; }
+  { tail -n 20 "$work/configure.log" >&2; echo "bitcoind: cmake failed; see $work/configure.log, $INSTEAD" >&2; exit 70; }
 # The tests' calls spend their time in univalue and bitcoin_crypto, in estimating fees, in clearing a filter after
 # each block, and in building each call's help text. The linker takes the first copy of a function, so one small
 # optimised file serves all others. The sources in it must define no global variable.
 # If a compiler refuses that file, bitcoind is only slower.
-hot() { c++ -std=c++20 -O2 -w -fPIE -I{"$work/out/src","$source/src"{,/univalue/include}} -x c++ -c -o "$work/hot.o" -; }
+hot() { $CXX -std=c++20 -O2 -w -fPIE -I{"$work/out/src","$source/src"{,/univalue/include}} -x c++ -c -o "$work/hot.o" -; }
 hot <<'CPP' || hot </dev/null
 #if __has_include(<policy/fees/block_policy_estimator.cpp>)
 #include <policy/fees/block_policy_estimator.cpp>
@@ -96,7 +106,7 @@ export NINJA_STATUS
 jobs=$("$(dirname "$0")/jobs.sh" 4200)
 if [ -t 2 ]; then ninja -j "$jobs" -C "$work/out" bitcoind bitcoin-cli >&2
 else ninja -j "$jobs" -C "$work/out" bitcoind bitcoin-cli | awk 'NR % 10 == 0 { print; fflush() }' >&2; fi ||
-  { echo "bitcoind: the build failed; run 'ninja -C $work/out' to see why" >&2; exit 70; }
+  { echo "bitcoind: the build failed; run 'ninja -C $work/out' to see why, $INSTEAD" >&2; exit 70; }
 install -s -m 755 "$work/out/bin/bitcoin-cli" "$cache/bitcoin-cli"
 install -s -m 755 "$work/out/bin/bitcoind" "$cache/bitcoind.new"
 mv "$cache/bitcoind.new" "$cache/bitcoind"

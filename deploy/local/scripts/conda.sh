@@ -16,7 +16,8 @@ if [ ! -e "$cache/complete" ]; then
   echo "${first%-*-*}: downloading it once; it is kept in $cache" >&2
   for package in "$@"; do
     name=${package%%:*}
-    curl --fail --silent --show-error --location --retry 3 --output "$cache/$name.conda" "$CHANNEL/$name.conda"
+    curl --fail --silent --show-error --location --retry 3 --connect-timeout 10 --speed-time 30 \
+      --output "$cache/$name.conda" "$CHANNEL/$name.conda"
     echo "${package##*:}  $cache/$name.conda" | sha256sum --check --quiet >&2
     unzip -p "$cache/$name.conda" "pkg-$name.tar.zst" | tar --extract --zstd --directory "$cache"
     rm "$cache/$name.conda"

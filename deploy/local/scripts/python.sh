@@ -2,6 +2,8 @@
 # python.sh NAME [--find]: prints the folder of a Python environment with the packages in NAME.txt. The script creates it once, and
 # keeps it in the user's cache directory. With --find, it fails instead. All other output goes to standard error.
 set -euo pipefail
+# The user postgres runs a copy of Patroni's environment.
+umask 022
 
 readonly NAME=$1 PACKAGES=$(cd "$(dirname "$0")" && pwd)/$1.txt
 

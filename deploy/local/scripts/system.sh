@@ -25,7 +25,13 @@ give_up() { # give_up <exit code> <why>
 }
 
 to_build() {
-  ${CARGO:-cargo} --version >/dev/null || { echo 'cargo does not run: install Rust, for example with rustup' >&2; exit 69; }
+  local found oldest
+  oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$scripts/../../../Cargo.toml")
+  found=$(${CARGO:-cargo} --version) || { echo 'cargo does not run: install Rust, for example with rustup' >&2; exit 69; }
+  if ! printf '%s\n' "cargo $oldest" "$found" | sort --version-sort --check=quiet; then
+    echo "$found is too old: install Rust $oldest or newer with rustup, or run 'rustup update'" >&2
+    exit 69
+  fi
   need g++ 'compiles the C and C++ parts of dependencies'
 }
 
@@ -52,7 +58,9 @@ to_demo() {
   need postgresql "stores the node's state"
   need softhsm2 "holds the node's keys, in place of a hardware token"
   if ! "$scripts/bitcoind.sh" --find >/dev/null; then
+    [ -z "${HOLDFAST_BITCOIND:-}" ] || exit 72
     local for='builds bitcoind, which is not on PATH'
+    if "$scripts/has.sh" g++ && ! "$scripts/compiler.sh" &>/dev/null; then need g++-12 "$for; CXX may name a newer one"; fi
     need cmake "$for"
     need ninja-build "$for"
     need pkg-config "$for"
@@ -121,20 +129,26 @@ as_root=()
 if [ "$(id -u)" -ne 0 ]; then
   command -v sudo >/dev/null || give_up 77 "you are not root, and there is no sudo; $by_hand"
   as_root=(sudo)
+  [ -z "${http_proxy:-}${https_proxy:-}" ] || as_root+=('--preserve-env=http_proxy,https_proxy,no_proxy')
 fi
 if [ -t 0 ] && [ -z "${CI:-}" ]; then
   read -r -p "Install them now${as_root:+ with sudo}? [Y/n] " answer
   case $answer in [nN]*) give_up 77 "$by_hand" ;; esac
 fi
-"${as_root[@]}" apt-get update --quiet >&2 || give_up 69 "apt-get cannot update its lists; $by_hand"
+"${as_root[@]}" true || give_up 77 "sudo has refused; $by_hand"
+# This also fails for a repository from which we need nothing.
+"${as_root[@]}" apt-get update --quiet >&2 || echo 'going on with the package lists that apt-get has' >&2
 
-# One unknown name would make apt-get refuse all the others.
-available=() unknown=()
-policy=$(LC_ALL=C apt-cache policy "${packages[@]}")
-for package in "${packages[@]}"; do
-  entry=$(grep --line-regexp --fixed-strings --after-context 2 "$package:" <<<"$policy" || true)
-  if [[ $entry == *'Candidate: '[0-9]* ]]; then available+=("$package"); else unknown+=("$package"); fi
-done
+# apt-get refuses all packages if one is unknown, or conflicts with one that is installed.
+is_installable() { "${install[@]}" --no-remove --simulate "$@" &>/dev/null; }
+available=() failed=()
+if is_installable "${packages[@]}"; then
+  available=("${packages[@]}")
+else
+  for package in "${packages[@]}"; do
+    if is_installable "${available[@]}" "$package"; then available+=("$package"); else failed+=("$package"); fi
+  done
+fi
 
 case " ${packages[*]} " in *' postgresql '*)
   # Debian's package creates a database cluster and starts it. The demo and the tests create their own.
@@ -143,14 +157,16 @@ case " ${packages[*]} " in *' postgresql '*)
   "${as_root[@]}" mkdir -p $conf
   echo 'create_main_cluster = false' | "${as_root[@]}" tee $conf/holdfast.conf >/dev/null
 esac
-"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive "${install[@]}" --yes "${available[@]}" >&2 ||
-  give_up 69 "apt-get has failed; $by_hand"
+"${as_root[@]}" env DEBIAN_FRONTEND=noninteractive "${install[@]}" --no-remove --yes "${available[@]}" >&2 ||
+  failed+=("${available[@]}")
 # Debian starts these services when it installs them. The tests start their own.
 for package in tor haproxy pgbouncer prometheus prometheus-alertmanager etcd-server; do
   service=${package%-server}
-  case " ${packages[*]} " in *" $package "*)
+  case " ${available[*]} " in *" $package "*)
     "${as_root[@]}" service "$service" stop >&2 || true
     "${as_root[@]}" update-rc.d "$service" disable >&2 || true
   esac
 done
-[ ${#unknown[@]} -eq 0 ] || give_up 69 "apt-get has no package ${unknown[*]}: install that in another way"
+# Only now can we tell whether this system's default compiler is new enough.
+if [[ " ${available[*]} " == *' g++ '* ]] && "$scripts/has.sh" g++ && ! "$scripts/compiler.sh" &>/dev/null; then "$0" "$purpose"; fi
+[ ${#failed[@]} -eq 0 ] || give_up 69 "apt-get cannot install everything; to see why, run this as root: ${install[*]} ${failed[*]}"
