@@ -63,7 +63,11 @@ enum Command {
         log_format: LogFormat,
     },
     /// Print the default configuration, with explanations
-    Config,
+    Config {
+        /// For `holdfast init`: only parse this configuration
+        #[arg(long, value_name = "FILE", hide = true)]
+        check: Option<PathBuf>,
+    },
     #[command(flatten)]
     Manual(ManualCommand),
 }
@@ -77,15 +81,17 @@ fn main() -> ExitCode {
             return if error.use_stderr() { Exit::Usage.into() } else { Exit::Ok.into() };
         }
     };
+    let report = |result: Result<(), Failure>| match result {
+        Ok(()) => Exit::Ok.into(),
+        Err(failure) => {
+            log::last_line(format_args!("holdfast-node: {failure}"));
+            failure.exit.into()
+        }
+    };
     match cli.command {
-        Command::Run { config, log_format } => match run(&config, log_format) {
-            Ok(()) => Exit::Ok.into(),
-            Err(failure) => {
-                log::last_line(format_args!("holdfast-node: {failure}"));
-                failure.exit.into()
-            }
-        },
-        Command::Config => match std::io::stdout().write_all(COMMENTED_DEFAULT.as_bytes()) {
+        Command::Run { config, log_format } => report(run(&config, log_format)),
+        Command::Config { check: Some(file) } => report(NodeConfig::load(&file).map(drop).map_err(Failure::from)),
+        Command::Config { check: None } => match std::io::stdout().write_all(COMMENTED_DEFAULT.as_bytes()) {
             Ok(()) => Exit::Ok.into(),
             Err(_) => Exit::Io.into(),
         },

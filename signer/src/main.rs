@@ -6,7 +6,11 @@ use std::{alloc::System, path::PathBuf, process::ExitCode};
 
 use clap::{CommandFactory, Parser, Subcommand};
 use holdfast_ops::{log, manual::ManualCommand, telemetry::LogFormat};
-use holdfast_signer::{config::COMMENTED_DEFAULT, custody::IdentityPlace, harden};
+use holdfast_signer::{
+    config::{COMMENTED_DEFAULT, SignerConfig},
+    custody::IdentityPlace,
+    harden,
+};
 use zeroizing_alloc::ZeroAlloc;
 
 use self::commands::{
@@ -102,7 +106,11 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     #[command(subcommand)]
     Reserve(reserve::Command),
     /// Print the default configuration, with explanations
-    Config,
+    Config {
+        /// For `holdfast init`: only parse this configuration
+        #[arg(long, value_name = "FILE", hide = true)]
+        check: Option<PathBuf>,
+    },
     #[command(flatten)]
     Manual(ManualCommand),
 }
@@ -159,7 +167,8 @@ fn command(command: Command) -> Result<(), Failure> {
         Command::Guard(command) => guard::run(&command),
         Command::Rescue(args) => rescue::run(&args),
         Command::Reserve(command) => reserve::run(&command),
-        Command::Config => {
+        Command::Config { check: Some(file) } => SignerConfig::load(&file).map(drop).map_err(Failure::from),
+        Command::Config { check: None } => {
             print!("{COMMENTED_DEFAULT}");
             Ok(())
         }

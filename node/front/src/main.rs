@@ -52,7 +52,11 @@ enum Command {
         log_format: LogFormat,
     },
     /// Print the default configuration, with explanations
-    Config,
+    Config {
+        /// For `holdfast init`: only parse this configuration
+        #[arg(long, value_name = "FILE", hide = true)]
+        check: Option<PathBuf>,
+    },
     #[command(flatten)]
     Manual(ManualCommand),
 }
@@ -65,7 +69,8 @@ fn main() -> ExitCode {
     // If an error cannot be printed, there is nowhere left to report it.
     let result = match Cli::try_parse().map(|cli| cli.command) {
         Ok(Command::Run { config, log_format }) => run(&config, log_format),
-        Ok(Command::Config) => printed(io::stdout().write_all(COMMENTED_DEFAULT.as_bytes())),
+        Ok(Command::Config { check: Some(file) }) => load(&file).map(drop),
+        Ok(Command::Config { check: None }) => printed(io::stdout().write_all(COMMENTED_DEFAULT.as_bytes())),
         Ok(Command::Manual(command)) => printed(command.run(Cli::command())),
         Err(error) => {
             let _ = error.print();

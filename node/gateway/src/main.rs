@@ -42,6 +42,7 @@ mod webhook;
 use std::{
     alloc::System,
     io::{self, Write},
+    path::PathBuf,
     process::ExitCode,
 };
 
@@ -49,7 +50,7 @@ use clap::{CommandFactory, Parser, Subcommand};
 use holdfast_ops::{exit::Exit, log, manual::ManualCommand};
 use zeroizing_alloc::ZeroAlloc;
 
-use crate::commands::Failure;
+use crate::commands::{ConfigFile, Failure};
 
 /// Overwrites all freed memory, because tokens and preimages pass through libraries that do not.
 #[global_allocator]
@@ -74,7 +75,11 @@ enum Command {
     /// Copy the invoices and payments of a running LND, so that your software can move here. Safe to repeat
     ImportLnd(commands::import::Import),
     /// Print the default configuration, with explanations
-    Config,
+    Config {
+        /// For `holdfast init`: only parse this configuration
+        #[arg(long, value_name = "FILE", hide = true)]
+        check: Option<PathBuf>,
+    },
     /// Print the OpenAPI document of Holdfast's own REST API
     Openapi,
     #[command(flatten)]
@@ -103,7 +108,8 @@ fn run(command: Command) -> Result<(), Failure> {
         Command::Init(init) => print(init.run()?.as_bytes()),
         Command::Token(command) => print(&command.run()?),
         Command::ImportLnd(import) => print(import.run()?.as_bytes()),
-        Command::Config => print(config::COMMENTED_DEFAULT.as_bytes()),
+        Command::Config { check: Some(config) } => ConfigFile { config }.load().map(drop),
+        Command::Config { check: None } => print(config::COMMENTED_DEFAULT.as_bytes()),
         Command::Openapi => print(format!("{:#}\n", native::openapi::document()).as_bytes()),
         Command::Manual(command) => command.run(Cli::command()).map_err(unwritten),
     }

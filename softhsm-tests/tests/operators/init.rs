@@ -83,6 +83,35 @@ async fn p7_groups_grow_and_shrink_until_no_first_address_remains_and_no_payment
     assert_eq!(around.counterparty("alice").closed(), [""; 0]);
 }
 
+#[test]
+fn init_refuses_the_settings_that_a_program_would_refuse() -> Result<()> {
+    const MACHINES: &str = "version = 2\nnetwork = 'regtest'\nsigners = ['keys']\nreplicas = 'replicas'\nfronts = 'fronts'\n\
+        gateways = 'gateways'\nmachine_files = ['/login']\nsigner.bitcoind = { url = '127.0.0.1:1', login_file = '/login' }";
+    let cli = Programs::find()?.cli;
+    for platform in [
+        "node.postgres.url_file = '/login'\nnode.bitcoind = { url = '127.0.0.1:1', cookie_file = '/cookie' }",
+        "kubernetes = { release = 'ln', namespace = 'default' }",
+    ] {
+        let folder = tempfile::tempdir()?;
+        let [file, out] = ["machines.toml", "out"].map(|name| folder.path().join(name).display().to_string());
+        let init = |setting: &str| {
+            fs::write(&file, format!("{MACHINES}\n{platform}\n{setting}"))?;
+            Launch::new(&cli, ["init", &file, "--out", &out]).run()
+        };
+        for (setting, says) in [
+            ("node.alias = 'a name that is too long for the gossip'", "longer than 32 bytes"),
+            ("signer.rules.splices = true", "turn `rules.splices` off"),
+            ("front.peers.max_inbound = 10000000", "must be at most"),
+            ("gateway.webhooks.shop.url = 'https://shop.example'", "secret_file"),
+        ] {
+            let error = format!("{:#}", init(setting).unwrap_err());
+            assert!(error.contains(says) && !fs::exists(&out)?, "{setting}: {error}");
+        }
+        init("")?;
+    }
+    Ok(())
+}
+
 struct Cloud<'a> {
     around: &'a Deployment,
     programs: Programs,

@@ -21,11 +21,11 @@ pub type Failure = (Exit, String);
 pub struct ConfigFile {
     /// The default file may be missing if environment variables set all keys
     #[arg(long, value_name = "FILE", default_value = GatewayConfig::DEFAULT_FILE)]
-    config: PathBuf,
+    pub config: PathBuf,
 }
 
 impl ConfigFile {
-    fn load(&self) -> Result<GatewayConfig, Failure> {
+    pub fn load(&self) -> Result<GatewayConfig, Failure> {
         config::load(&self.config).map_err(|error| match error {
             ConfigError::Read { .. } => (Exit::NoInput, format!("{error}: `holdfast-gateway config` prints one")),
             ConfigError::Parse { .. } => (Exit::Config, format!("{error}: compare with `holdfast-gateway config`")),

@@ -22,7 +22,7 @@ use crate::{commands::pki::failure, failure::Failure};
 
 const DAY: Duration = Duration::from_secs(86_400);
 /// What all gateways share.
-const GATEWAY_FILES: [&str; 3] = ["tls.key", "tls.cert", "token.key"];
+pub const GATEWAY_FILES: [&str; 3] = ["tls.key", "tls.cert", "token.key"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Rotation {
@@ -43,6 +43,7 @@ impl<'a> Authority<'a> {
     pub fn open(out: &Path, description: &'a Description, adopted: Option<&Path>) -> Result<Self, Failure> {
         let Description { domain, network, .. } = description;
         let this = Self { folder: out.join("authority"), description };
+        this.refuse_losses(out)?;
         let (record, node) = (this.folder.join("node.txt"), format!("{domain} on {network}"));
         match read_optional(&record)?.trim() {
             earlier if earlier == node => {}
@@ -122,6 +123,7 @@ impl<'a> Authority<'a> {
             let (file, number) = (self.secret("passphrase")?, self.rotations()?.lines().count());
             copy(&file, &self.folder.join(format!("passphrase.{number}")))?;
             remove(&file)?;
+            self.secret("passphrase")?;
         }
         Ok(())
     }
@@ -212,6 +214,25 @@ impl<'a> Authority<'a> {
         }
         self.secret("gateway/token.key")?;
         Ok(files)
+    }
+
+    /// Fails if the machines' folders depend on a secret that is gone. A new one would replace its last copies.
+    fn refuse_losses(&self, out: &Path) -> Result<(), Failure> {
+        let lost = |name: &str| {
+            let file = self.folder.join(name);
+            Failure::new(Exit::NoInput, format!("{} is missing or empty, but this node has had one", file.display()))
+        };
+        if !self.has("ca.pem") && entries(out)?.iter().any(|folder| folder.join("install/known").exists()) {
+            return Err(lost("ca.pem").hint("put the authority's files back, or pass another --out for a new node"));
+        }
+        for host in self.description.installed_on("signer") {
+            let copy = out.join(host).join("signer/custody-file-passphrase");
+            let is_needed = copy.exists() && !self.description.own(host, "signer").contains_key("custody");
+            if is_needed && read_optional(&self.folder.join("passphrase"))?.trim().is_empty() {
+                return Err(lost("passphrase").hint(format!("put it back, or copy {} there", copy.display())));
+            }
+        }
+        Ok(())
     }
 
     /// Takes one of the three steps. Nobody accepts an expired authority, so it needs no overlap.

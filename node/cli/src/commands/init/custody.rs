@@ -7,7 +7,7 @@ use holdfast_input::config::Document;
 use serde::Deserialize;
 use toml::Value;
 
-use super::{description::Description, settings::DATA_DIR};
+use super::{description::Description, parsers::without_line, settings::DATA_DIR};
 
 impl Description {
     /// Describes each table that its signer would refuse. The first signer of a new node must also be able to create keys.
@@ -78,11 +78,7 @@ impl Description {
 
         let text = self.own(host, "signer").to_string();
         let signer = Document::new(&text, &[]).and_then(|mut document| document.read::<Signer>());
-        // The operator has never seen this text, so its line numbers would mislead them.
-        signer.map(|signer| signer.custody).map_err(|why| match why.split_once(": ") {
-            Some((place, rest)) if place.starts_with("line ") => rest.to_owned(),
-            _ => why,
-        })
+        signer.map(|signer| signer.custody).map_err(|why| without_line(&why).to_owned())
     }
 }
 

@@ -22,6 +22,7 @@ use super::{
     disk::{cannot_read, checksum, entries, put, read, read_optional, remove},
     keys::one_or_many,
     settings::visit_files,
+    stale,
     steps::{DATABASE_PACKAGE, Step},
 };
 use crate::failure::Failure;
@@ -30,7 +31,7 @@ const INSTALL: &str = include_str!("install.sh");
 /// What `install.sh` includes, from its folder `install`.
 const PARTS: [(&str, &str); 2] =
     [("install/files.sh", include_str!("install/files.sh")), ("install/signer.sh", include_str!("install/signer.sh"))];
-const PROGRAMS: [&str; 7] = ["signer", "node", "front", "gateway", "monitor", "cli", "postgres"];
+pub const PROGRAMS: [&str; 7] = ["signer", "node", "front", "gateway", "monitor", "cli", "postgres"];
 
 /// Fails if a file that must be copied cannot be read.
 pub fn check_files(description: &Description) -> Result<(), Failure> {
@@ -123,7 +124,14 @@ impl<'a> Folders<'a> {
                 }
             }
         }
-        earlier.iter().try_for_each(|folder| clear(folder))?;
+        let current: BTreeSet<_> = self.files.keys().map(|file| out.join(file)).collect();
+        for folder in &earlier {
+            stale::written_files(folder)?
+                .iter()
+                .filter(|file| !current.contains(*file))
+                .try_for_each(|file| remove(file))?;
+            stale::remove_empty_folders(folder);
+        }
         for (file, content) in &self.files {
             let mode = match file.extension().and_then(|ending| ending.to_str()) {
                 Some("sh") => 0o755,
@@ -272,7 +280,7 @@ impl<'a> Folders<'a> {
         visit_files(settings, &mut |key, path| {
             if !machine_files.contains(path) {
                 let content = read(&directory.join(&*path))?;
-                *path = format!("{program}/{}", key.trim_end_matches("_file").replace('/', "-"));
+                *path = name_of_copy(program, key);
                 self.add(host, path, &content);
             }
             Ok(())
@@ -330,16 +338,7 @@ impl<'a> Folders<'a> {
     }
 }
 
-/// Removes what an earlier run has written for a machine, because it may have lost a role since.
-fn clear(folder: &Path) -> Result<(), Failure> {
-    for program in PROGRAMS {
-        remove(&folder.join(format!("{program}.toml")))?;
-        remove(&folder.join(program))?;
-    }
-    for file in ["creates-keys", "creates-pins", "creates-database", "creates-guard", "install", "install.sh"] {
-        remove(&folder.join(file))?;
-    }
-    // It stays if the user has put something there.
-    let _ = fs::remove_dir(folder);
-    Ok(())
+/// Returns the path in a machine's folder for the copy of the file that `key` names.
+pub fn name_of_copy(program: &str, key: &str) -> String {
+    format!("{program}/{}", key.trim_end_matches("_file").replace('/', "-"))
 }

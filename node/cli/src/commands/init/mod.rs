@@ -8,10 +8,13 @@ mod disk;
 mod folders;
 mod here;
 mod keys;
+mod logins;
 mod operators;
+mod parsers;
 mod platform;
 mod protections;
 mod settings;
+mod stale;
 mod standard;
 mod steps;
 #[cfg(test)]
@@ -29,6 +32,7 @@ use self::{
     description::Description,
     folders::Folders,
     here::Here,
+    parsers::Review,
 };
 use crate::{failure::Failure, output::Output};
 
@@ -109,9 +113,16 @@ impl Init {
         folders::check_files(&description)?;
         let mut records = adopt::records(&self.adopt, &description)?;
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
-        // An older node's signer may get a part of its custody from variables, so that is only a doubt too.
-        let doubts = [description.custody_mistakes(is_new), description.doubtful_rights()].concat();
         description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
+        let review = Review::of(&description);
+        // An older node's programs may get a part of their settings from variables, so those are only doubts too.
+        let doubts = [
+            description.custody_mistakes(is_new),
+            description.doubtful_rights(),
+            description.login_mistakes(),
+            review.mistakes.clone(),
+        ]
+        .concat();
         if let Some(sat) = description.first_bound_sat {
             if let Some(doubt) = doubts.first() {
                 return Err(Failure::new(Exit::Config, doubt.clone()));
@@ -161,6 +172,7 @@ impl Init {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
             notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
         }
+        notes.extend(review.advice());
         Ok(steps::output(&description, &self.out, &steps, &notes))
     }
 }

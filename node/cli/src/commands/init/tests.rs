@@ -339,6 +339,59 @@ fn a_second_run_keeps_the_pins_of_each_program_that_remains() {
     assert!(!folder.path().join("out/localhost/gateway").exists());
 }
 
+#[test]
+fn a_second_run_removes_only_files_that_init_has_written() {
+    let folder = tempfile::tempdir().unwrap();
+    let machine = folder.path().join("out/localhost");
+    let smaller = ONE_MACHINE.replace("user = 'us'\npassword_file", "cookie_file");
+    init(&folder, &smaller).unwrap();
+    let mut expected = files(&machine);
+
+    let more = "version = 2\noperators = ['ann']\ngateways = ['localhost']\nmonitor = 'localhost'";
+    init(&folder, &format!("{more}\n{ONE_MACHINE}\nca_file = 'out/authority/ca.pem'")).unwrap();
+    for name in ["signer/seed.sealed", "signer/data/node_id", "gateway/revoked/shop", "cli/approval.key"] {
+        disk::put(&machine.join(name), name, 0o600).unwrap();
+        expected.push(machine.join(name));
+    }
+    expected.sort();
+    init(&folder, &smaller).unwrap();
+    assert_eq!(files(&machine), expected);
+}
+
+#[test]
+fn p8_a_lost_passphrase_or_authority_is_named_and_never_replaced() {
+    for lost in [&["passphrase"][..], &["ca.pem", "ca.key"]] {
+        let folder = tempfile::tempdir().unwrap();
+        init(&folder, ONE_MACHINE).unwrap();
+        let secrets = || (credentials(&folder), read(&folder, "localhost/signer/custody-file-passphrase"));
+        let before = secrets();
+        let authority = folder.path().join("out/authority");
+        for name in lost {
+            fs::rename(authority.join(name), folder.path().join(name)).unwrap();
+        }
+        assert!(init(&folder, ONE_MACHINE).unwrap_err().message.contains(&format!("{} is missing", lost[0])));
+        for name in lost {
+            fs::rename(folder.path().join(name), authority.join(name)).unwrap();
+        }
+        init(&folder, ONE_MACHINE).unwrap();
+        assert!(secrets() == before);
+    }
+}
+
+#[test]
+fn a_login_that_cannot_work_is_refused() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("blank"), "\r\n").unwrap();
+    for (description, says) in [
+        (EXAMPLE.replace("bitcoind.password", "blank"), "blank is empty"),
+        (EXAMPLE.replace("watchtower.login", "bitcoind.password"), "write USER:PASSWORD"),
+        (with_custody(KMS).replace("/cookie", "~/.bitcoin/.cookie"), "whole path"),
+    ] {
+        let error = init(&folder, &description).unwrap_err().message;
+        assert!(error.contains(says) && !error.contains("hunter2"), "{says}: {error}");
+    }
+}
+
 fn credentials(folder: &TempDir) -> [String; 3] {
     ["replica-localhost.pem", "replica-localhost.key", "ca.pem"]
         .map(|file| read(folder, &format!("localhost/node/{file}")))
