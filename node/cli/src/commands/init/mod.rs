@@ -115,16 +115,11 @@ impl Init {
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
         description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
         let review = Review::of(&description);
-        // An older node's programs may get a part of their settings from variables, so those are only doubts too.
-        let doubts = [
-            description.custody_mistakes(is_new),
-            description.doubtful_rights(),
-            description.login_mistakes(),
-            review.mistakes.clone(),
-        ]
-        .concat();
+        let mistakes = [description.custody_mistakes(is_new), description.login_mistakes(), review.mistakes.clone()];
+        let (mistakes, rights) = (mistakes.concat(), description.doubtful_rights());
         if let Some(sat) = description.first_bound_sat {
-            if let Some(doubt) = doubts.first() {
+            // An existing node's programs may get a part of their settings from variables, so it is only warned of those.
+            if let Some(doubt) = mistakes.first().filter(|_| is_new).or(rights.first()) {
                 return Err(Failure::new(Exit::Config, doubt.clone()));
             }
             records.push((FIRST_BOUND.to_owned(), format!("{sat}\n")));
@@ -163,7 +158,7 @@ impl Init {
         if !uncapped.is_empty() {
             notes.push(format!("these operators may order payments without a cap: {}", uncapped.join(", ")));
         }
-        notes.extend(doubts.iter().map(|doubt| format!("warning: {doubt}")));
+        notes.extend(mistakes.iter().chain(&rights).map(|doubt| format!("warning: {doubt}")));
         if !description.is_strict() {
             notes.push(
                 "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),

@@ -280,7 +280,6 @@ fn custody_that_a_signer_would_refuse_stops_a_new_node_and_warns_an_older_one() 
         assert!(!folder.path().join("out").exists());
     }
     init(&folder, &with_custody(KMS)).unwrap();
-    fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();
     assert!(init(&folder, &with_custody("backend = 'aws-kms'")).unwrap().text.contains("warning: [signer.custody]"));
 }
 
