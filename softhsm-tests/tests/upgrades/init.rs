@@ -1,9 +1,9 @@
 //! Today's `holdfast init` continues in the folder of a release, and its `install.sh` on the machine that the release set up.
 
-use std::fs;
+use std::{fs, path::Path};
 
-use anyhow::Result;
-use holdfast_local::process::Launch;
+use anyhow::{Context, Result};
+use holdfast_local::{process::Launch, programs::Programs};
 use holdfast_softhsm_tests::Scene;
 
 use super::fixture::ok;
@@ -18,11 +18,32 @@ pub fn record(scene: &Scene) -> Result<()> {
     Ok(())
 }
 
-pub fn renews_only_the_certificates(scene: &Scene) -> Result<()> {
-    let [then, now] = ["init/then", "init/out/localhost"].map(|name| scene.folder().join(name).display().to_string());
+#[test]
+fn p8_the_folder_of_each_release_gets_only_new_certificates() -> Result<()> {
+    let mut renewed = 0;
+    for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrades/fixtures"))? {
+        let archive = entry?.path().display().to_string();
+        if !archive.ends_with(".tar.gz") {
+            continue;
+        }
+        let folder = tempfile::tempdir()?;
+        Launch::new("tar", ["-xpzf", &archive, "--no-same-owner", "-C", &folder.path().display().to_string()]).run()?;
+        // The fixtures of the first two releases lack this folder.
+        if folder.path().join("init").exists() {
+            renews_only_the_certificates(folder.path()).context(archive)?;
+            renewed += 1;
+        }
+    }
+    assert!(renewed >= 4, "only {renewed} fixtures have a folder `init`");
+    Ok(())
+}
+
+fn renews_only_the_certificates(here: &Path) -> Result<()> {
+    let [then, now] = ["init/then", "init/out/localhost"].map(|name| here.join(name).display().to_string());
     Launch::new("cp", ["-a", &now, &then]).run()?;
-    fs::remove_dir_all(scene.folder().join("init/out/authority/issued"))?;
-    ok(scene, INIT);
+    fs::remove_dir_all(here.join("init/out/authority/issued"))?;
+    let arguments = INIT.split(' ').map(|word| word.replace("$HERE", &here.display().to_string()));
+    Launch::new(Programs::find()?.cli, arguments).run()?;
     for file in ["signer.toml", "node.toml", "cli.toml", "node/ca.pem", "signer/custody-file-passphrase"] {
         assert_eq!(fs::read_to_string(format!("{then}/{file}"))?, fs::read_to_string(format!("{now}/{file}"))?);
     }

@@ -25,7 +25,7 @@ async fn p8_a_node_of_a27aec8_continues() {
     continues("a27aec8").await;
 }
 
-/// With a ledger, a gateway and the folders of `holdfast init`.
+/// With a ledger and a gateway.
 #[tokio::test(flavor = "multi_thread")]
 async fn p8_a_node_of_d57b3a5_continues() {
     continues("d57b3a5").await;
@@ -62,7 +62,6 @@ async fn continues(commit: &str) {
     answers_are_the_same(&scene, commit);
     if !["88b5f24", "a27aec8"].contains(&commit) {
         super::gateway::answers_are_the_same(&scene, commit).await.unwrap();
-        super::init::renews_only_the_certificates(&scene).unwrap();
     }
     payments_in_flight_end_and_new_ones_flow(&scene, commit).await;
     // The ledger has opened its accounts. The last steps stop the node.
