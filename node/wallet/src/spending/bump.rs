@@ -1,10 +1,9 @@
 //! Raises the fees of stuck transactions.
 
 use bdk_wallet::error::CreateTxError;
-use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxOut, Txid, Weight};
+use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxOut, Txid, Weight};
 
 use crate::{
-    addresses::scripts::Form,
     spending::{
         reserve::{Purse, Reserve, Usable, sum},
         selection::{DUST, Draft, input_fee, input_weight, too_little},
@@ -41,7 +40,7 @@ pub struct Outbid {
 
 /// The weight of a transaction without its inputs and outputs.
 const FRAME: Weight = Weight::from_wu(42);
-/// The weight of a transaction with one P2WPKH output, without its input.
+/// The weight of a transaction with one P2WPKH output, without its inputs.
 const CHILD: Weight = Weight::from_wu(42 + 124);
 
 const MUST_STAY: &str = "must keep its txid, because a channel's funding, a claim or a pending transaction builds on it: \
@@ -67,7 +66,7 @@ impl Wallet {
             return self.replace(&mut inner, &purse, &stuck, draft).map(Bump::Replacement);
         }
         let stuck = stuck(&inner, txid)?;
-        let psbt = child(&mut inner, &stuck, feerate)?;
+        let psbt = child(&mut inner, &purse, &stuck, feerate)?;
         self.promise(&mut inner, &purse, psbt).map(Bump::Child)
     }
 
@@ -111,9 +110,12 @@ impl Wallet {
     /// The unconfirmed child that does nothing but pay for this transaction.
     pub fn fee_child(&self, txid: Txid) -> Option<Txid> {
         let inner = self.lock();
+        let is_ours = |input: &TxIn| inner.wallet.scripts().txout(input.previous_output).is_some();
         let only_pays = |child: &Txid| {
             let child = stuck(&inner, *child);
-            child.is_ok_and(|tx| tx.input.len() == 1 && matches!(&tx.output[..], [own] if is_change(&inner, own)))
+            child.is_ok_and(|tx| {
+                tx.input.iter().all(is_ours) && matches!(&tx.output[..], [own] if is_change(&inner, own))
+            })
         };
         inner.wallet.tx_graph().tx_spends(txid).flat_map(|(_, spenders)| spenders).copied().find(only_pays)
     }
@@ -220,16 +222,16 @@ fn replacement(inner: &mut Inner, purse: &Purse, stuck: &Stuck, terms: Draft<'_>
     // The largest change pays the fee. A smaller one is usually the reserve.
     let mut change: Vec<&TxOut> = stuck.change.iter().map(|(_, output)| output).collect();
     let pays_fee = drains.or_else(|| change.pop().map(|output| &output.script_pubkey));
-    // Before Bitcoin Core 31, a replacement may add no unconfirmed coin. We add none that would lose half of its value.
-    let mut further = if drains.is_some() { Vec::new() } else { not_held(purse) };
-    further.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(terms.feerate));
+    // A payee who receives everything would receive a further coin too.
+    let keeps_rest = drains.is_none_or(|script| inner.wallet.is_change(script));
+    let mut further = further_coins(purse, terms.feerate);
     let mut coins = stuck.coins.clone();
     loop {
         let others = stuck.payments.iter().chain(change.iter().copied());
         let payments: Vec<TxOut> = others.filter(|output| Some(&output.script_pubkey) != drains).cloned().collect();
         let draft = Draft { payments: &payments, rest_to: pays_fee, ..terms };
         let plan = draft.with(coins.clone());
-        if matches!(plan, Err(WalletError::Build(CreateTxError::CoinSelection(_)))) && drains.is_none() {
+        if matches!(plan, Err(WalletError::Build(CreateTxError::CoinSelection(_)))) && keeps_rest {
             if let Some(largest) = further.pop() {
                 coins.push(largest);
                 continue;
@@ -247,7 +249,7 @@ fn replacement(inner: &mut Inner, purse: &Purse, stuck: &Stuck, terms: Draft<'_>
     }
 }
 
-fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psbt, WalletError> {
+fn child(inner: &mut Inner, purse: &Purse, stuck: &Transaction, feerate: FeeRate) -> Result<Psbt, WalletError> {
     let txid = stuck.compute_txid();
     let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
     let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && !inner.is_taken(coin.outpoint));
@@ -261,13 +263,26 @@ fn child(inner: &mut Inner, stuck: &Transaction, feerate: FeeRate) -> Result<Psb
     if shortfall == Amount::ZERO {
         return Err(refuse("already pays that much"));
     }
-    let fee = shortfall + feerate * (CHILD + input_weight(Form::of(&own.txout)));
-    if own.txout.value < fee + DUST {
-        return Err(too_little(fee + DUST, own.txout.value));
+    let fee = |coins: &[Usable]| {
+        shortfall + feerate * (CHILD + coins.iter().map(|coin| input_weight(coin.form)).sum::<Weight>())
+    };
+    let mut coins = vec![Usable::new(own.outpoint, &own.txout)];
+    let mut further = further_coins(purse, feerate);
+    while sum(&coins) < fee(&coins) + DUST {
+        let largest = further.pop().ok_or_else(|| too_little(fee(&coins) + DUST, sum(&coins)))?;
+        coins.push(largest);
     }
-    let output = TxOut { value: own.txout.value - fee, script_pubkey: inner.own_script() };
+    let output = TxOut { value: sum(&coins) - fee(&coins), script_pubkey: inner.own_script() };
     let height = inner.wallet.latest_checkpoint().height();
-    assemble(inner, &[own.outpoint], vec![output], height)
+    assemble(inner, &Vec::from_iter(coins.iter().map(|coin| coin.outpoint)), vec![output], height)
+}
+
+/// Returns the coins that a bump may add for its fee, smallest first. None of them would lose half of its value. They are
+/// confirmed, because Bitcoin Core before 31 lets a replacement add no others.
+fn further_coins(purse: &Purse, feerate: FeeRate) -> Vec<Usable> {
+    let mut coins = not_held(purse);
+    coins.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(feerate));
+    coins
 }
 
 fn is_change(inner: &Inner, output: &TxOut) -> bool {

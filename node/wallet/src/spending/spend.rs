@@ -39,6 +39,8 @@ pub struct Spend {
 pub enum Pays {
     Amount(ScriptBuf, Amount),
     Several(Vec<TxOut>),
+    /// The outputs of new channels. A funding always has change, because only a child can raise its fee.
+    Funding(Vec<TxOut>),
     /// Everything except the reserve, or the whole amount of the chosen coins.
     Everything(ScriptBuf),
 }
@@ -47,7 +49,7 @@ impl Pays {
     fn payments(&self) -> Vec<TxOut> {
         match self {
             Self::Amount(script, value) => vec![TxOut { script_pubkey: script.clone(), value: *value }],
-            Self::Several(payments) => payments.clone(),
+            Self::Several(payments) | Self::Funding(payments) => payments.clone(),
             Self::Everything(_) => Vec::new(),
         }
     }
@@ -219,6 +221,10 @@ fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut
     match &spend.pays {
         Pays::Everything(script) => drain(purse, Draft { rest_to: Some(script), ..draft }, named),
         Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named),
+        Pays::Funding(_) => {
+            let with_change = Draft { kept: Some(SMALLEST_OUTPUT), ..draft };
+            pay(purse, draft, Some(pay(purse, with_change, named)?.coins))
+        }
     }
 }
 

@@ -301,7 +301,7 @@ impl Fundings {
         let (fees, height) = (&self.parts.fees, self.parts.wallet.best_block().height);
         let rate = |otherwise: u32| FeeRate::from_sat_per_kwu(chosen.unwrap_or(otherwise).into());
         let spend = Spend {
-            pays: Pays::Several(outputs),
+            pays: Pays::Funding(outputs),
             coins: vec![],
             without: without.to_vec(),
             feerate: rate(fees.usual()),

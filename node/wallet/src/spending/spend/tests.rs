@@ -1,6 +1,7 @@
 //! Which coins payments and fee bumps take, and which they leave.
 
 mod chains;
+mod fundings;
 mod many_coins;
 mod rivals;
 mod taproot;
