@@ -261,10 +261,8 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             };
             let most = most(cluster, &how.utxos).await?;
             if at_most.is_some_and(|limit| most > limit.msat / 1000) {
-                return Err(Failure::new(
-                    Exit::Data,
-                    format!("the wallet can send {most}sat, which exceeds --at-most"),
-                ));
+                let why = format!("the wallet can send {most}sat, which exceeds --at-most");
+                return sent_before(cluster, address, how).await?.ok_or_else(|| Failure::new(Exit::Data, why));
             }
             if !yes && confirm::has_reader(cluster) {
                 confirm::confirm(&format!("Send {}, less the fee, to {address}?", shown::sat(most)))?;
@@ -376,6 +374,19 @@ async fn most(cluster: &Cluster, named: &[String]) -> Result<i64, Failure> {
     let utxos = utxos(cluster).await?;
     let is_named = |utxo: &&v1::Utxo| named.iter().any(|name| name.eq_ignore_ascii_case(&utxo.outpoint));
     Ok(utxos.iter().filter(is_named).map(|utxo| utxo.amount_sat).sum())
+}
+
+/// Returns the answer to an earlier `send-all` under this key, because deposits may have filled the wallet again since.
+/// The request allows no amount and no fee, so it cannot begin a withdrawal.
+async fn sent_before(cluster: &Cluster, address: String, how: How) -> Result<Option<Output>, Failure> {
+    if how.once == Once::default() {
+        return Ok(None);
+    }
+    let how = How { max_fee: Some(Amount { msat: 0 }), ..how };
+    match send(cluster, address, Sum::All { most_sat: 0 }, vec![], how).await {
+        Err(failure) if failure.field.as_deref() == Some("max_fee_sat") => Ok(None),
+        answer => answer.map(Some),
+    }
 }
 
 /// What the first payee gets.

@@ -47,6 +47,11 @@ async fn sending_everything_orders_only_what_the_wallet_has() {
     operate(&trust, &[&endpoint], &line("7000sat")).await.unwrap();
     let (_, request) = asked.take::<v1::SendCoinsRequest>();
     assert_eq!((request.amount_sat, terms(&request.order).what), (None, orders::payout(ADDRESS, 7000)));
+
+    // A repeat gets its first answer although the wallet has more again, and allows nothing new.
+    operate(&trust, &[&endpoint], &[&line("6999sat")[..], &["--idempotency-key", "sweep"]].concat()).await.unwrap();
+    let (_, repeat) = asked.take::<v1::SendCoinsRequest>();
+    assert_eq!((repeat.max_fee_sat, terms(&repeat.order).what), (Some(0), orders::payout(ADDRESS, 0)));
 }
 
 #[tokio::test]
