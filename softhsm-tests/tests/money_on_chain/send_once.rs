@@ -239,16 +239,24 @@ async fn fundings_consolidations_batches_and_quotes_ask_bitcoind_first() {
     let signatures = || scene.journal().unwrap().iter().filter(|it| it["call"] == "sign-wallet-psbt").count();
     for command in [&open[..], &batch("send-many"), &["wallet", "consolidate"]] {
         let refused = scene.fails(&[command, &["--fee-rate", "5"]].concat());
-        assert!(refused.contains("bitcoind would reject it"), "{refused}");
+        assert!(refused.contains("bitcoind would reject it") && refused.contains("a higher fee rate"), "{refused}");
     }
     assert_eq!(signatures(), 1);
 
     // The dropped change would save each of them five inputs.
-    let [quote, sent, _] = [batch("quote"), batch("send-many"), open]
+    let [quote, sent, opened] = [batch("quote"), batch("send-many"), open]
         .map(|command| scene.ok(&[&command[..], &["--fee-rate", "30"]].concat()));
     assert_eq!(quote["fee_sat"], sent["fee_sat"]);
     let are_relayed = async || Ok(Probe::when(waiting(&scene).await.len() == 2, (), String::new));
     scene.wait_for("the batch and the funding", PROMPT, are_relayed).await.unwrap();
+
+    scene.bitcoind().reconfigure(&["minrelaytxfee=0.0004"]).await.unwrap();
+    let funding = opened["funding_outpoint"].as_str().unwrap();
+    let is_listed = async || {
+        let listed = scene.balance().await?.dropped_send_txids;
+        Ok(Probe::when(listed.iter().any(|txid| funding.starts_with(txid)), (), || format!("{listed:?}")))
+    };
+    scene.wait_for("the dropped funding", PROMPT, is_listed).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -36,7 +36,7 @@ impl Mempool<'_> {
             let verdict = self.verdict(built.borrow()).await?;
             let Sent::Rejected(why) = &verdict else { return Ok((built, without)) };
             let unusable = if verdict.is_too_cheap() { Vec::new() } else { self.unusable(built.borrow()).await? };
-            let Some(&OutPoint { txid, .. }) = unusable.first() else { return Err(rejected(why)) };
+            let Some(&OutPoint { txid, .. }) = unusable.first() else { return Err(rejected(&verdict, why)) };
             without.extend(unusable);
             // This frees its other coins.
             drop(built);
@@ -55,9 +55,10 @@ impl Mempool<'_> {
 
     /// Fails unless bitcoind would accept the transaction once it is signed.
     pub async fn must_accept(&self, psbt: &Psbt) -> Result<(), Error> {
-        match self.verdict(psbt).await? {
+        let verdict = self.verdict(psbt).await?;
+        match &verdict {
             Sent::Accepted => Ok(()),
-            Sent::Rejected(why) => Err(rejected(&why)),
+            Sent::Rejected(why) => Err(rejected(&verdict, why)),
         }
     }
 
@@ -131,8 +132,12 @@ pub fn unavailable(error: io::Error) -> Error {
     Error::unavailable(format!("bitcoind is unavailable: {error}"))
 }
 
-fn rejected(why: &str) -> Error {
-    Error::misuse("transaction", format!("bitcoind would reject it: {why}"))
+fn rejected(verdict: &Sent, why: &str) -> Error {
+    let remedy = match verdict.is_too_cheap() {
+        true => ": choose a higher fee rate, such as that of `holdfast wallet quote --blocks 2`",
+        false => "",
+    };
+    Error::misuse("transaction", format!("bitcoind would reject it: {why}{remedy}"))
 }
 
 fn spent_outputs(psbt: &Psbt) -> Vec<TxOut> {

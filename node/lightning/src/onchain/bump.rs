@@ -87,7 +87,10 @@ impl Onchain {
         if !is_package {
             self.mempool().must_accept(&coins.psbt).await.map_err(|error| match error {
                 Error::Misuse { field, why } if !request.chain && self.is_send(txid) => {
-                    Error::misuse(field, format!("{why}: to replace all connected withdrawals at once, add --chain"))
+                    Error::misuse(field, format!("{why}; to replace all connected withdrawals at once, add --chain"))
+                }
+                Error::Misuse { field, why } => {
+                    Error::misuse(field, why + &self.dropped_ancestors(&coins.psbt.unsigned_tx).unwrap_or_default())
                 }
                 other => other,
             })?;
@@ -98,6 +101,19 @@ impl Onchain {
         let new = self.publish(turn, coins, details).await?.compute_txid();
         tracing::info!(?bumped, by = %new, "raised the fee of a transaction");
         Ok(new)
+    }
+
+    /// Returns advice if the mempool lacks more ancestors than this bump can carry into it.
+    fn dropped_ancestors(&self, bump: &Transaction) -> Option<String> {
+        let dropped = block_in_place(|| self.wallet.dropped());
+        let ancestors = block_in_place(|| self.wallet.unconfirmed_ancestors(bump));
+        let mut missing = ancestors.iter().map(Transaction::compute_txid).filter(|txid| dropped.contains(txid));
+        let oldest = missing.next()?;
+        missing.next()?;
+        Some(format!(
+            "; a bump carries only one dropped transaction into the mempool: bump {oldest} first or, if that must keep \
+             its txid, wait until the mempool takes it again"
+        ))
     }
 
     fn build_bump(&self, stuck: Txid, feerate: FeeRate) -> Result<(ReservedCoins<'_>, SendDetails), Error> {

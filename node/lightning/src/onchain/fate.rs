@@ -98,9 +98,12 @@ impl Onchain {
         failed
     }
 
-    /// The unconfirmed withdrawals that the mempool lacks, parents first.
+    /// The unconfirmed withdrawals and fundings that the mempool lacks, parents first.
     pub(crate) fn dropped_sends(&self) -> Vec<Txid> {
-        let is_ours = |txid: &Txid| self.is_send(*txid) || self.unrecorded_originals(*txid).is_some();
+        let channels = self.channels.manager.list_channels();
+        let is_funding = |txid| channels.iter().filter_map(|it| it.funding_txo).any(|funding| funding.txid == txid);
+        let is_ours =
+            |txid: &Txid| self.is_send(*txid) || is_funding(*txid) || self.unrecorded_originals(*txid).is_some();
         self.wallet.dropped().into_iter().filter(is_ours).collect()
     }
 

@@ -121,7 +121,9 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if let Some(newest) = balance.dropped_send_txids.last() {
         let count = balance.dropped_send_txids.len();
         let command = format!("holdfast wallet bump {newest} --chain --fee-rate RATE");
-        all.push(DROPPED.found("wallet", format!("the mempool lacks {count} of its transactions: run `{command}`")));
+        let others = if count > 1 { ", and the same for each that `holdfast balance` then still lists" } else { "" };
+        let finding = format!("the mempool lacks {count} of its transactions: run `{command}`{others}");
+        all.push(DROPPED.found("wallet", finding));
     }
     if balance.underfunded_claim_count > 0 {
         all.push(
