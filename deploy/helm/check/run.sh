@@ -16,7 +16,8 @@ for file in "${@:2}"; do definitions+=("$(realpath "$file")"); done
 # Installs Postgres and etcd without starting them.
 "$here/../../local/scripts/system.sh" test
 missing=()
-for package in buildah runc umoci dnsmasq-base nftables socat ca-certificates; do
+# The buildah of Debian 13 only recommends netavark, but builds nothing without it.
+for package in buildah netavark runc umoci dnsmasq-base nftables socat ca-certificates; do
   dpkg-query --show --showformat '${Status}' "$package" 2>/dev/null | grep -q 'ok installed' || missing+=("$package")
 done
 if [ ${#missing[@]} -gt 0 ]; then
