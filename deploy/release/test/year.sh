@@ -148,13 +148,16 @@ survive_an_expired_certificate() {
   local ca=/home/operator/holdfast-setup/authority/ca installed=/etc/holdfast/node/replica-localhost.pem
   # The same certificate, as if init had issued it a year ago.
   openssl x509 -in $installed -x509toreq -key ${installed%.pem}.key -copy_extensions copy |
-    openssl x509 -req -CA $ca.pem -CAkey $ca.key -copy_extensions copy -days -1 -out /root/expired.pem
+    openssl x509 -req -CA $ca.pem -CAkey $ca.key -copy_extensions copy -days 0 -out /root/expired.pem
+  wait_for 'the certificate to expire' is_after $EPOCHSECONDS
   tee $installed "${ca%/ca}/issued/${installed##*/}" </root/expired.pem | sha256sum >"${installed%/*}/.${installed##*/}.sha256"
   refused failed systemctl restart holdfast-node
   refused 'expired certificate' us doctor
   page install 'Change a setting'
   pay
 }
+
+is_after() { ((EPOCHSECONDS > $1)); }
 
 answer_a_theft() {
   page operators 'Pause signing'
