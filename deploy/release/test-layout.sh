@@ -20,12 +20,13 @@ main() {
   need_containers
   programs=$1 work=$(mktemp -d /var/tmp/holdfast-layout.XXXXXX)
   trap clean_up EXIT
-  local step
+  local step began
   for step in create_image boot_all start_neighbours follow_the_page get_paid_and_pay doctor_finds_no_risk \
     lose_each_machine add_fronts rotate_on_every_machine databases_accept_only_new_certificates new_connections_work \
     an_alert_arrives a_drill_passes; do
+    began=$SECONDS
     "$step"
-    echo "ok: ${step//_/ }"
+    echo "ok: ${step//_/ }, in $((SECONDS - began)) s"
   done
 }
 
@@ -33,8 +34,8 @@ create_image() {
   local i
   create_machine
   # Unpacking these on seven machines would take minutes.
-  DEBIAN_FRONTEND=noninteractive chroot "$machine" sh -ec 'apt-get update; apt-get install python3-venv libllvm14 locales' >/dev/null
-  "$here/debs.sh" "$programs" "$machine/opt/test" >/dev/null
+  DEBIAN_FRONTEND=noninteractive chroot "$machine" sh -ec 'apt-get update; apt-get install python3-venv ^libllvm locales' >/dev/null
+  "$here/debs.sh" --uncompressed "$programs" "$machine/opt/test" >/dev/null
   cp "$here"/{common.sh,test/*.sh} "$machine/opt/test/"
   cp -r "$repository/docs/how-to" "$machine/opt/test/"
   # PAM cannot set a login's audit id in a container.
