@@ -125,13 +125,17 @@ impl Judge {
     }
 
     fn hear_bumped(&mut self, facts: &Facts, new: Txid, fields: &Value) -> Result<()> {
-        for (key, it) in self.withdrawals.iter_mut().enumerate() {
+        // An output pays only one of several equal withdrawals. One that "may be sent" has the weakest claim to it.
+        let mut unclaimed = facts.tx(new).output.clone();
+        let mut withdrawals: Vec<_> = self.withdrawals.iter_mut().enumerate().collect();
+        withdrawals.sort_by_key(|(_, it)| it.txid.is_none());
+        for (key, it) in withdrawals {
             let is_replaced = |old: &Txid| facts.is_open(*old) && facts.conflict(*old, new);
             if it.is_paid(facts) || !it.versions.iter().any(is_replaced) {
                 continue;
             }
             let is_remembered = !it.met_restore(facts);
-            if !it.is_in(facts, new) {
+            if !it.take_outputs(&mut unclaimed) {
                 ensure!(!is_remembered, "the replacement {new} does not pay withdrawal {key}");
                 continue;
             }
@@ -280,6 +284,17 @@ impl Withdrawal {
 
     fn is_in(&self, facts: &Facts, txid: Txid) -> bool {
         self.outputs.iter().all(|output| facts.tx(txid).output.contains(output))
+    }
+
+    /// Removes its outputs from the list, if that has them all.
+    fn take_outputs(&self, unclaimed: &mut Vec<TxOut>) -> bool {
+        let mut rest = unclaimed.clone();
+        for output in &self.outputs {
+            let Some(place) = rest.iter().position(|it| it == output) else { return false };
+            rest.swap_remove(place);
+        }
+        *unclaimed = rest;
+        true
     }
 
     fn amount_sat(&self) -> u64 {
