@@ -10,6 +10,7 @@ use tokio::{task::block_in_place, time::sleep};
 use super::{Onchain, errors::wallet_error, publish::ReservedCoins};
 use crate::{
     calls::{pending::SendDetails, waiting::Withdrawal},
+    commit::queue::CommitLock,
     gateways::is_denial,
 };
 
@@ -38,7 +39,9 @@ impl Onchain {
     }
 
     async fn send_excess(&self, ceiling_sat: u64, height: u32) -> Result<(), Error> {
-        let (balance, reserve) = block_in_place(|| (self.wallet.balance(), self.channels.exposure().reserve()));
+        // The wallet gets each block before the channels do. In between, a channel that the block closes still has a reserve.
+        let between_blocks = |_: &CommitLock<'_>| (self.wallet.balance(), self.channels.exposure().reserve());
+        let (balance, reserve) = block_in_place(|| self.calls.queue().with_state(between_blocks));
         let waiting = Withdrawal::open(&self.kv)?.into_iter().filter(Withdrawal::may_be_sent);
         let kept_sat = waiting.map(|it| it.amount_sat.unsigned_abs()).fold(reserve.total.to_sat(), u64::saturating_add);
         let free_sat = balance.spendable_sat.saturating_sub(kept_sat);
