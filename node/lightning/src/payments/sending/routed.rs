@@ -4,6 +4,7 @@
 
 use std::time::Instant;
 
+use bitcoin::secp256k1::PublicKey;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -54,6 +55,10 @@ pub struct Share {
 }
 
 impl Share {
+    pub(super) fn payee(&self) -> Option<PublicKey> {
+        self.part.path.hops.last().map(|hop| hop.pubkey)
+    }
+
     fn cost_msat(&self) -> u64 {
         self.part.path.final_value_msat() + self.part.path.fee_msat()
     }

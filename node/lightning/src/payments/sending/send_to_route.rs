@@ -20,7 +20,7 @@ use lightning::{
 use super::{
     Sending,
     accepted::{Entry, Record, Stage},
-    begin::{Outgoing, ordered_before},
+    begin::{Outgoing, Stored, ordered_before},
     budget::Budget,
     job::{Job, Transfer, damaged},
     parts::{Part, further_id},
@@ -92,9 +92,10 @@ impl Sending {
     async fn accept_share(&self, outgoing: &Outgoing, share: Share) -> Result<(), Error> {
         let (id, place) = (outgoing.row.payment_id, self.backlog.payments.enter()?);
         let _turn = self.beginning.take(&hex::encode(id)).await;
-        let joins = self.accepted.get(&id).is_some();
-        let stored = if joins { None } else { Some(self.stored(id).await?) };
-        let mut status = stored.and_then(|it| it.outbound);
+        let joined = self.accepted.get(&id);
+        let joins = joined.is_some();
+        let stored = if joins { Stored::default() } else { self.stored(id).await? };
+        let mut status = stored.outbound;
         if status == Some(PaymentStatus::Pending) {
             // It may just have ended.
             self.calls.committed().await?;
@@ -113,9 +114,10 @@ impl Sending {
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
         }
-        let is_circle = share.part.path.hops.last().is_some_and(|hop| hop.pubkey == self.manager.get_our_node_id());
-        let may_be_wrapped = !is_circle && stored.is_none_or(|it| it.inbound.is_some());
-        let checked = if may_be_wrapped { self.must_not_be_wrapped(id).await } else { Ok(()) };
+        let is_circle = |it: &Share| it.payee() == Some(self.manager.get_our_node_id());
+        // The first share that goes to another node has the hash checked for all.
+        let may_be_wrapped = joined.map_or(stored.inbound.is_some(), |it| it.record.shares().iter().all(is_circle));
+        let checked = if may_be_wrapped && !is_circle(&share) { self.must_not_be_wrapped(id).await } else { Ok(()) };
         let key = share.key.clone();
         let accept = |locked: &CommitLock<'_>| {
             let entry = match self.accepted.get(&id) {
@@ -143,10 +145,7 @@ impl Sending {
         let (id, queue, record) = (outgoing.row.payment_id, self.calls.queue(), &entry.record);
         let open: Vec<_> = record.shares().iter().filter(|it| !record.has_failed(it)).chain([&share]).collect();
         let amount_msat = open.iter().map(|it| it.part.path.final_value_msat()).sum::<u64>();
-        let target = |it: &Share| {
-            let payee = it.part.path.hops.last().map(|hop| hop.pubkey);
-            (it.total_msat, payee, it.transfer.payment_secret())
-        };
+        let target = |it: &Share| (it.total_msat, it.payee(), it.transfer.payment_secret());
         let fits = !record.may_be_paid
             && open.len() <= MOST_SHARES
             && (open.len() == 1 || amount_msat <= share.total_msat)

@@ -7,7 +7,13 @@ use std::{pin::pin, time::Duration};
 
 use bitcoin::hashes::Hash;
 use holdfast_model::PaymentStatus;
-use holdfast_proto::node::{duration, signed, v1};
+use holdfast_proto::{
+    node::{
+        duration, signed,
+        v1::{self, submit_request::Call},
+    },
+    scid,
+};
 use lightning::{
     ln::channelmanager::{PaymentId, RecipientOnionFields},
     types::payment::PaymentHash,
@@ -69,6 +75,37 @@ fn paying_an_invoice_costs_no_more_than_a_keysend() {
     world.exchange_all();
     assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
     assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 4 });
+}
+
+#[test]
+fn a_further_part_on_a_chosen_route_reads_only_its_key() {
+    let mut world = World::warmed_up();
+    let payee = world.id(ENDS[0]).to_string();
+    let channel = world.pick_channel(OURS, ENDS[0], AMOUNT_MSAT, &Default::default()).unwrap();
+    let hop = v1::ExactHop {
+        node_id: payee,
+        short_channel_id: scid::format(channel.short_channel_id.unwrap()),
+        amount_msat: signed(AMOUNT_MSAT / 2),
+        expiry_height: (world.ours.manager.current_best_block().height + 81).cast_signed(),
+        ..Default::default()
+    };
+    let reads = ["first", "second"].map(|key| {
+        let part = v1::SendToRouteRequest {
+            payment_hash: hex::encode(world.payments[0].hash.0),
+            route: Some(v1::ExactRoute { hops: vec![hop.clone()] }),
+            payment_secret: hex::encode([1; 32]),
+            total_msat: signed(AMOUNT_MSAT),
+            wait: Some(duration(Duration::from_millis(1))),
+            idempotency_key: key.into(),
+            ..Default::default()
+        };
+        let (node, call) = (world.ours.node.clone(), Some(Call::SendToRoute(part)));
+        let request = v1::SubmitRequest { call, arrived: Some(node.gateways.now()), ..Default::default() };
+        let answer = world.witness(async move { node.submit(request).await }).unwrap();
+        assert_eq!(answer.payment.unwrap().status(), v1::PaymentStatus::Pending);
+        std::mem::take(&mut *world.store.invoices.reads.lock().unwrap())
+    });
+    assert_eq!((reads, world.htlcs()), ([2, 1], 2));
 }
 
 #[test]
