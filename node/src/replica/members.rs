@@ -125,12 +125,12 @@ mod tests {
         let server = Server::quick().await;
         let [ours, theirs] = [(); 2].map(|()| PgReader::new(server.config()));
         let name = format!("replicas/{}", "b".repeat(100));
-        assert!(theirs.other_replicas(&name).await.unwrap().is_empty());
+        assert!(theirs.activity(&name).await.unwrap().other_replicas.is_empty());
         for (and_signer, leader, state) in
             [(None, "a", NotReady), (Some(7), "a", Standby), (None, name.as_str(), Leader)]
         {
             theirs.show_reach(Reach { chain: Some(7), and_signer, and_front: None }).await.unwrap();
-            let seen = replicas(ours.other_replicas("a").await.unwrap(), Some(leader));
+            let seen = replicas(ours.activity("a").await.unwrap().other_replicas, Some(leader));
             assert_eq!(states(&seen), [state]);
             assert_eq!(seen[0].name, "b".repeat(49));
         }

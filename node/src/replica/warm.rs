@@ -109,18 +109,18 @@ impl Replica {
                 Err(error) => (Err(error.clone()), None),
             };
             let commits_wait = checked.is_ok() && self.reader.misses_standbys().await.is_ok_and(|misses| misses);
-            let is_locked = checked.is_ok() && self.reader.leader_waits_for_table().await.is_ok_and(|waits| waits);
+            let activity = match checked {
+                Ok(()) => self.reader.activity(&self.name).await.ok(),
+                Err(_) => None,
+            };
+            let is_locked = activity.as_ref().is_some_and(|activity| activity.leader_waits_for_table);
             let bytes = match round.is_multiple_of(SIZE_EVERY) && checked.is_ok() {
                 true => self.reader.database_bytes().await.ok(),
                 false => None,
             };
-            let others = match &postgres.0 {
-                Ok(view) => {
-                    let leader = view.leader.as_ref().map(|leader| leader.replica.as_str());
-                    self.reader.other_replicas(&self.name).await.ok().map(|rows| members::replicas(rows, leader))
-                }
-                Err(_) => None,
-            };
+            let others = activity.zip(postgres.0.as_ref().ok()).map(|(activity, view)| {
+                members::replicas(activity.other_replicas, view.leader.as_ref().map(|leader| leader.replica.as_str()))
+            });
             let fronts = self.node().map(|node| node.hub().fronts().into_iter().map(members::front).collect());
             // A round without Postgres does not count, so that a measurement which is due follows the outage at once.
             round += u64::from(checked.is_ok());

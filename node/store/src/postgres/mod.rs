@@ -8,6 +8,7 @@
 //!
 //! [`holdfast_postgres`] connects to the servers.
 
+mod activity;
 mod caches;
 mod chunks;
 mod commit;
@@ -27,7 +28,6 @@ mod payments;
 pub(crate) mod purpose;
 mod read;
 mod receipts;
-mod replicas;
 mod rows;
 mod scopes;
 pub(crate) mod sequences;
@@ -38,6 +38,7 @@ mod versions;
 
 pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls, Refusal};
 
+pub use activity::{Activity, ReplicaRow};
 pub use caches::PgCaches;
 pub use commit::{NodeIdentity, PgStore, StoreStats};
 pub use events::{EventRow, EventSpan};
@@ -46,7 +47,6 @@ pub use imported::PageOutcome;
 pub use migrate::migrate;
 pub use read::{ChannelHistory, LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
 pub use receipts::ReceiptRow;
-pub use replicas::ReplicaRow;
 pub use servers::ServerFacts;
 
 /// Why the leader's store cannot be opened or loaded. An unavailable server is not an error: the store waits for it.

@@ -214,15 +214,6 @@ impl PgReader {
         Ok(!self.rows_typed(sql, &[], |_| Ok(())).await?.is_empty())
     }
 
-    /// Whether a query of the leader waits for a table that another session has locked. Payments then reach no commit.
-    pub async fn leader_waits_for_table(&self) -> Result<bool, ReadError> {
-        let sql = "SELECT FROM pg_locks JOIN pg_stat_activity USING (pid)
-            WHERE locktype = 'relation' AND NOT granted AND datname = current_database() AND application_name = $1";
-        let name = format!("holdfast-{}", purpose::READ_OWN.name);
-        let params = [(&name as _, Type::TEXT)];
-        Ok(!self.rows_typed(sql, &params, |_| Ok(())).await?.is_empty())
-    }
-
     /// The size of the whole database on disk.
     pub async fn database_bytes(&self) -> Result<u64, ReadError> {
         let sizes = self.rows("SELECT pg_database_size(current_database())", &[], |row| Ok(row.try_get(0)?)).await?;

@@ -185,12 +185,12 @@ async fn p10_a_query_of_the_leader_that_waits_for_a_locked_table_is_seen() {
     let observer = PgReader::new(server.config());
     let admin = server.admin().await;
     admin.batch_execute("BEGIN; LOCK holdfast.monitors").await.unwrap();
-    assert!(!observer.leader_waits_for_table().await.unwrap());
+    assert!(!observer.activity("second").await.unwrap().leader_waits_for_table);
 
     let own = PgReader::of_primary(server.config());
     let query = tokio::spawn(async move { own.large_histories(0).await });
     until(&server.admin().await, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
-    assert!(observer.leader_waits_for_table().await.unwrap());
+    assert!(observer.activity("second").await.unwrap().leader_waits_for_table);
     admin.batch_execute("ROLLBACK").await.unwrap();
     query.await.unwrap().unwrap();
 }

@@ -1,0 +1,81 @@
+//! Shows a replica what the other sessions do, for its health and its status page. Nothing here decides who leads.
+//!
+//! Each replica adds its name to the `application_name` of its reading session. That writes nothing, and ends with the session.
+
+use holdfast_model::ReadError;
+use tokio_postgres::{Row, types::Type};
+
+use super::{
+    purpose,
+    read::{HEIGHTS, PgReader},
+};
+
+const PREFIX: &str = "holdfast-read ";
+/// Postgres keeps 63 bytes of an `application_name`.
+const NAME_BYTES: usize = 63 - PREFIX.len();
+
+/// Each replica runs this every second, so it is one statement.
+///
+/// A frozen replica keeps its session, but falls silent. Postgres may hide that from another role.
+const ACTIVITY: &str = "WITH sessions AS (SELECT * FROM pg_stat_activity WHERE datname = current_database()),
+        locks AS (SELECT * FROM pg_locks)
+    SELECT set_config('application_name', $1 || $2, false),
+        EXISTS (SELECT FROM locks JOIN sessions USING (pid)
+            WHERE locktype = 'relation' AND NOT granted AND application_name = $3) AS leader_waits,
+        COALESCE(array_agg(substr(application_name, length($1) + 1)), '{}') AS names,
+        COALESCE(array_agg(EXISTS (SELECT FROM locks WHERE locks.pid = sessions.pid
+            AND locktype = 'advisory' AND objsubid = 2 AND classid::bigint = $4 + 1)), '{}') AS can_take_over
+    FROM sessions
+    WHERE starts_with(application_name, $1) AND application_name <> $1 || $2
+        AND COALESCE(state_change > now() - interval '10 seconds', true)";
+
+/// What the other sessions of the database do.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Activity {
+    /// Whether a query of the leader waits for a table that another session has locked. Payments then reach no commit.
+    pub leader_waits_for_table: bool,
+    pub other_replicas: Vec<ReplicaRow>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ReplicaRow {
+    /// The replica's name, as [`ReplicaRow::shortened`] returns it.
+    pub name: String,
+    /// Whether it shows, with [`PgReader::show_reach`], that it has the chain and a signer.
+    pub can_take_over: bool,
+}
+
+impl ReplicaRow {
+    /// Shortens a name that is too long for Postgres. It keeps the instance, which tells a group's machines apart.
+    pub fn shortened(name: &str) -> &str {
+        if name.len() <= NAME_BYTES {
+            return name;
+        }
+        let instance = name.split_once('/').map_or(name, |(_, instance)| instance);
+        instance.get(..NAME_BYTES).unwrap_or(instance)
+    }
+}
+
+impl PgReader {
+    /// Shows this replica to the others under `name`, and returns what they do.
+    pub async fn activity(&self, name: &str) -> Result<Activity, ReadError> {
+        let name = ReplicaRow::shortened(name);
+        let leaders_reader = format!("holdfast-{}", purpose::READ_OWN.name);
+        let params = [
+            (&PREFIX as _, Type::TEXT),
+            (&name as _, Type::TEXT),
+            (&leaders_reader as _, Type::TEXT),
+            (&HEIGHTS as _, Type::INT4),
+        ];
+        let decode = |row: &Row| {
+            let names: Vec<String> = row.try_get("names")?;
+            let rows = names.into_iter().zip(row.try_get::<_, Vec<bool>>("can_take_over")?);
+            Ok(Activity {
+                leader_waits_for_table: row.try_get("leader_waits")?,
+                other_replicas: rows.map(|(name, can_take_over)| ReplicaRow { name, can_take_over }).collect(),
+            })
+        };
+        let activity = self.rows_typed(ACTIVITY, &params, decode).await?.pop();
+        activity.ok_or_else(|| ReadError::Broken("Postgres gave no row about its sessions".into()))
+    }
+}
