@@ -46,10 +46,7 @@ impl<S: NamedService> Door<S> {
         };
         let error = allowed.err()?;
         self.metrics.answered::<()>(method, &Err(error.clone()), Duration::ZERO);
-        // A gateway does not know its role, so even one that may only receive tries this every second.
-        if method != "AnswerRollCall" {
-            tracing::info!(method, %caller, %error, "rejected a caller");
-        }
+        tracing::info!(method, %caller, %error, "rejected a caller");
         Some(node::status(error))
     }
 }
@@ -133,22 +130,6 @@ mod tests {
         assert_eq!(why, "Handover needs the role admin, and operator shop has invoice");
         let text = fixture.metrics.render().unwrap();
         assert!(text.contains("holdfast_api_requests_total{method=\"Handover\",outcome=\"refused\"} 1"), "{text}");
-    }
-
-    #[tokio::test]
-    async fn a_gateway_that_may_only_receive_does_not_fill_the_log() {
-        let log = tempfile::NamedTempFile::new().unwrap();
-        let subscriber = tracing_subscriber::fmt().with_writer(log.reopen().unwrap()).finish();
-        let _logging = tracing::subscriber::set_default(subscriber);
-        let operators = Arc::new(toml::from_str("[roles]\ngateway = \"invoice\"").unwrap());
-        let fixture = Fixture::of(Fake { operators, ..Fake::leading() }).await;
-        let mut client = fixture.client(Role::Operator, "gateway").await;
-
-        let refusal = client.answer_roll_call(v1::AnswerRollCallRequest::default()).await.unwrap_err();
-        assert_eq!(refusal.code(), Code::PermissionDenied);
-        client.send_coins(v1::SendCoinsRequest::default()).await.unwrap_err();
-        let text = std::fs::read_to_string(log).unwrap();
-        assert!(text.contains("SendCoins") && !text.contains("AnswerRollCall"), "{text}");
     }
 
     #[tokio::test]

@@ -8,6 +8,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use tokio::sync::Notify;
+
 /// Readers wait this long for the body of a request. Their denial stops a slower one.
 const BODY_WITHIN: Duration = Duration::from_millis(500);
 
@@ -20,7 +22,10 @@ pub enum Spending {
 
 /// The open calls that pay, and those that withdraw.
 #[derive(Default)]
-pub struct Tickets([Mutex<Vec<Weak<Ticket>>>; 2]);
+pub struct Tickets {
+    open: [Mutex<Vec<Weak<Ticket>>>; 2],
+    issued: [Notify; 2],
+}
 
 /// Readers wait until it is closed or dropped.
 #[derive(Default)]
@@ -56,13 +61,19 @@ impl Tickets {
         let ticket = Arc::default();
         if let Some(spending) = spends {
             self.open(spending).push(Arc::downgrade(&ticket));
+            self.issued[spending as usize].notify_one();
         }
         ticket
     }
 
+    /// Waits until a call of this kind has arrived since the last wait.
+    pub async fn issued(&self, spending: Spending) {
+        self.issued[spending as usize].notified().await;
+    }
+
     pub fn open(&self, spending: Spending) -> MutexGuard<'_, Vec<Weak<Ticket>>> {
         // Each change is a single step.
-        let mut open = self.0[spending as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open[spending as usize].lock().unwrap_or_else(PoisonError::into_inner);
         open.retain(|ticket| still_open(ticket).is_some());
         open
     }

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result};
-use holdfast_local::{Deployment, Gateway, Probe};
+use holdfast_local::{Deployment, Gateway, Probe, web};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     rest::{Lines, Rest, text},
@@ -30,6 +30,30 @@ async fn a_token_opens_only_the_calls_of_its_role_and_only_while_it_is_valid() -
     a_changed_token_is_refused(&gateway).await?;
     an_end_reaches_all_gateways_and_their_streams(&scene, &gateway, &other).await?;
     limits_hold(&other).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_gateway_that_may_not_spend_repeats_a_roll_call_only_when_a_client_wants_to() -> Result<()> {
+    let builder = Deployment::builder().replicas(1).settings("node.operators.roles.gateway = 'invoice'");
+    let scene = Scene::start(builder.durable(false)).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let calls = async |method: &str, outcome: &str| {
+        let page = web::get(&scene.replicas()[0].health(), "/metrics").await?.body;
+        let name = format!("holdfast_api_requests_total{{method=\"{method}\",outcome=\"{outcome}\"}}");
+        anyhow::Ok(web::metric(&page, &name).unwrap_or(0.0))
+    };
+    let reaches = async |method: &str, outcome: &str, least: f64| {
+        let look = async || Ok(Probe::when(calls(method, outcome).await? >= least, (), String::new));
+        scene.wait_for(&format!("call {least} of {method}"), PROMPT, look).await
+    };
+    // One roll call is for payments, and one for withdrawals.
+    reaches("AnswerRollCall", "refused", 2.0).await?;
+    // The gateway asks for this list as often as it repeats a roll call that has failed.
+    reaches("ListRevokedTokens", "ok", calls("ListRevokedTokens", "ok").await? + 3.0).await?;
+    assert_eq!(calls("AnswerRollCall", "refused").await?, 2.0);
+
+    Rest::with_role(&gateway, "spend", &[])?.call("POST /v1/transactions", json!({})).await?;
+    reaches("AnswerRollCall", "refused", 3.0).await
 }
 
 struct Call {

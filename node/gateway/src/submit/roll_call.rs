@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_client::v1;
 use tokio::time::{sleep, timeout};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::{
     gateway::{Gateway, POLL, new_key},
@@ -24,8 +24,13 @@ impl Gateway {
         let (mut called, mut awaited) = (None, Vec::new());
         loop {
             let answer = self.node.call(&request, |mut client, q| async move { client.answer_roll_call(q).await });
-            let Some(answer) = answer.await.ok().filter(|answer| answer.called.is_some()) else {
-                // No replica leads, the leader is of release d57b3a5, or this gateway's operator may not spend.
+            let answer = answer.await;
+            // This gateway's operator may not spend. That can change, which matters only once a client wants to.
+            if answer.as_ref().is_err_and(|failure| failure.status().code() == Code::PermissionDenied) {
+                self.tickets.issued(spending).await;
+            }
+            let Some(answer) = answer.ok().filter(|answer| answer.called.is_some()) else {
+                // No replica leads, or the leader is too old for roll calls.
                 sleep(POLL).await;
                 continue;
             };
