@@ -16,7 +16,7 @@ use bitcoin::hashes::{Hash, sha256};
 use super::{
     Edit,
     game::{Act, BTC, Funder, Game, Move, Reach, Setup},
-    seeds::setting,
+    seeds::has_time,
     trial::shown,
 };
 use crate::thefts::{
@@ -128,10 +128,9 @@ impl Small<'_> {
         assert!(first.history.iter().all(|(_, done)| done.is_ok()), "{}", first.describe());
         let (mut seen, mut queue) = (HashSet::from([state(&first)]), VecDeque::from([vec![]]));
         let (mut most_sat, mut defended) = (0, 0);
-        let minutes = setting("HOLDFAST_MINUTES", u64::MAX);
         let started = Instant::now();
         // On a slow machine, the time can be up before the search has reached a forward.
-        while (defended == 0 || started.elapsed().as_secs() / 60 < minutes)
+        while (defended == 0 || has_time(started))
             && let Some(moves) = queue.pop_front()
         {
             let mut game = replay(&moves);
@@ -156,7 +155,7 @@ impl Small<'_> {
             most_sat = most_sat.max(verdict.lost_sat);
         }
         if let Some(next) = queue.front() {
-            println!("CUT SHORT after {minutes} min: complete only for histories of fewer than {} moves", next.len());
+            println!("CUT SHORT: complete only for histories of fewer than {} moves", next.len());
         }
         let judged = seen.len() - queue.len();
         println!("{judged} states; the watchtower acts in {defended}; the worst costs {most_sat}sat");

@@ -15,6 +15,12 @@ pub fn setting(name: &str, default: u64) -> u64 {
     env::var(name).map_or(default, |value| value.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }
 
+/// Whether a search that began then may continue. Its minutes can be a fraction, such as 0.25.
+pub fn has_time(started: Instant) -> bool {
+    let Ok(minutes) = env::var("HOLDFAST_MINUTES") else { return true };
+    started.elapsed().as_secs_f64() < 60.0 * minutes.parse::<f64>().expect("HOLDFAST_MINUTES must be a number")
+}
+
 /// `play` describes a failure, or counts what has happened. `least` names each count, and says how high it must be on
 /// average, so that a search cannot pass by doing nothing.
 pub fn search<const N: usize>(
@@ -23,9 +29,9 @@ pub fn search<const N: usize>(
     play: impl Fn(u64) -> Result<[usize; N], String> + Sync,
 ) {
     let (first, runs) = (setting("HOLDFAST_SEED", 1), setting("HOLDFAST_RUNS", usual_runs));
-    let (minutes, started) = (setting("HOLDFAST_MINUTES", u64::MAX), Instant::now());
+    let started = Instant::now();
     let (seeds, results) = (Mutex::new(first..first + runs), Mutex::new(vec![]));
-    let next_seed = || seeds.lock().unwrap().next().filter(|_| started.elapsed().as_secs() / 60 < minutes);
+    let next_seed = || seeds.lock().unwrap().next().filter(|_| has_time(started));
     let work = || {
         while let Some(seed) = next_seed() {
             let result = catch_unwind(AssertUnwindSafe(|| play(seed))).unwrap_or_else(|_| Err("it panics".into()));
