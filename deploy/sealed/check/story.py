@@ -1,7 +1,7 @@
 """story.py BASE PROGRAMS BITCOIND [PART]: boots real images of the sealed signer, and takes them through their life.
 
 BASE is from base.sh. PROGRAMS has those for the image, and PATH the others. A run that fails keeps its folder.
-PART is `dhcp` or `firmware`. Each builds only one image.
+PART is `short`, `dhcp` or `firmware`. Each builds only one image.
 """
 
 import json
@@ -195,10 +195,11 @@ class Story:
     def no_other_image_and_no_other_tpm_gets_the_seed(self) -> None:
         for machine in (self.first, self.second):
             machine.cut_power()
-        change("root", b"Opens the signer's encrypted state", b"opens")
-        change("rule", RULE, RULE.replace(b"= 1", b"= 9"))
-        change("command-line", b"nohibernate panic=10", b"nohibernate panic=11")
-        run("cp", "--recursive", "--sparse=always", "image-2", "unsigned")
+        newest = self.first.release
+        change(newest, "root", b"Opens the signer's encrypted state", b"opens")
+        change(newest, "rule", RULE, RULE.replace(b"= 1", b"= 9"))
+        change(newest, "command-line", b"nohibernate panic=10", b"nohibernate panic=11")
+        run("cp", "--recursive", "--sparse=always", newest, "unsigned")
         esp, kernel = "unsigned/image.raw@@1M", "::EFI/BOOT/BOOTX64.EFI"
         run(TOOLS, "mcopy", "-i", esp, kernel, "kernel.efi")
         run(TOOLS, "sbattach", "--remove", "kernel.efi")
@@ -211,9 +212,10 @@ class Story:
             machine.gets_no_seed(message)
 
         both = ["tpm", "state.raw"]
+        withdrawn = [] if newest == "image-1" else [("image-1", both, TPM_REFUSES)]
         cases = [
-            ("image-1", both, TPM_REFUSES),
-            ("image-2", ["state.raw"], TPM_REFUSES),
+            *withdrawn,
+            (newest, ["state.raw"], TPM_REFUSES),
             ("root", both, WRONG_ROOT),
             ("rule", both, WRONG_ROOT),
             ("command-line", both, FIRMWARE_REFUSES),
@@ -310,9 +312,9 @@ def all_protections_work() -> bool:
     return True
 
 
-def change(name: str, old: bytes, new: bytes) -> None:
-    """Copies the second image, and overwrites the beginning of a text in it."""
-    run("cp", "--recursive", "--sparse=always", "image-2", name)
+def change(release: str, name: str, old: bytes, new: bytes) -> None:
+    """Copies an image, and overwrites the beginning of a text in it."""
+    run("cp", "--recursive", "--sparse=always", release, name)
     with open(f"{name}/image.raw", "r+b") as file, mmap.mmap(file.fileno(), 0) as image:
         at = image.find(old)
         demand(at >= 0 and image.find(old, at + 1) < 0, f"the image must have {old!r} exactly once")
@@ -335,6 +337,13 @@ PARTS: dict[str, list[Callable[[Story], None]]] = {
         Story.no_other_image_and_no_other_tpm_gets_the_seed,
         Story.shares_restore_the_node_when_its_tpms_are_lost,
         Story.a_refused_first_boot_names_its_cause,
+    ],
+    "short": [
+        Story.build_the_image,
+        Story.first_boot_attestation_channel_and_payment,
+        Story.a_power_cut_keeps_the_address_and_needs_no_person,
+        Story.one_approver_too_few_gets_no_share_and_loosens_nothing,
+        Story.no_other_image_and_no_other_tpm_gets_the_seed,
     ],
     "dhcp": [
         Story.build_the_image,
