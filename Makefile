@@ -31,21 +31,21 @@
 #   make month-test  30 generated days at 15 payments a second must not fill the signers' records; needs 3 GB of memory; SAMPLE=n makes every nth; OPTIMIZE=no
 #   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
-#   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000
+#   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000 from SEED=1 on
 #   make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
 #   make histories  random payments, closes, withdrawals and fee spikes; MINUTES=60, SEED=n, THREADS=1, ONLY=ledger|withdrawals
-#   make recoveries  each combination of a lost database, guard, token and channel list, and old images of a whole machine, judged by bitcoind; ONLY=3,5
+#   make recoveries  combinations of a lost database, guard, token and channel list, and old images of a whole machine, judged by bitcoind; ONLY=3,5
 #   make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
-#   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses
+#   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses; THREADS=1
 #   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks, stalls or none; writes a timeline
 #   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=80; as root
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair; RESTARTS=30, THREADS=3
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
-#   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; ONLY=name chooses some; one on each core, or JOBS=n at once
+#   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; SEED=n; ONLY=name chooses some; one on each core, or JOBS=n at once
 #   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit
-#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=dhcp or firmware runs a part; OPTIMIZE=no
-#   make layout-test  follow high-availability.md with a container for each machine, and lose each; as root
+#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=short, dhcp or firmware runs a part; OPTIMIZE=no
+#   make layout-test  follow high-availability.md with a container for each machine, lose each, and rotate; as root; ONLY=short does not rotate
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
 
 CARGO ?= cargo
@@ -196,10 +196,11 @@ adversary: system-build bitcoind
 	$(SCRIPTS)/without-cover.sh $(SEARCH) thefts::swaps:: adversary::exhaustive:: adversary::random::a_thief
 
 fuzz: system-fuzz
-	$(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)' $(SAME_FEATURES)
+	SEED='$(SEED)' $(SCRIPTS)/fuzz.sh '$(or $(MINUTES),10)' '$(ONLY)' $(SAME_FEATURES)
 
 crashes: system-build
-	HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) $(CARGO) test --workspace --test crash -- p2_no_crash_closes losses::
+	HOLDFAST_CRASH_SEED=$(or $(SEED),1) HOLDFAST_CRASH_SEEDS=$(or $(SEEDS),1000) \
+		$(CARGO) test --workspace --test crash -- p2_no_crash_closes losses::
 
 .PHONY: liveness quarantine-test
 liveness: system-demo
@@ -260,7 +261,7 @@ day-test: system-test bitcoind build
 	HOLDFAST_OUR_CHANNELS=$(or $(OURS),80) $(DEPLOYMENTS) --ignored --nocapture day::p9_a_full_day
 
 database-test: system-test bitcoind patroni build
-	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads 1 database:: --skip ::database:: --skip _database::
+	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads $(or $(THREADS),1) database:: --skip ::database:: --skip _database::
 
 .PHONY: packages release package-test layout-test year-test helm-test aws-test
 packages: system-build
@@ -273,7 +274,7 @@ package-test: bitcoind build
 	deploy/release/test-packages.sh $(BUILT)/debug
 
 layout-test: bitcoind build
-	deploy/release/test-layout.sh $(BUILT)/debug
+	deploy/release/test-layout.sh $(BUILT)/debug $(ONLY)
 
 year-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && deploy/release/test-packages.sh $(BUILT)/debug "$$old" "$$($(OLD_SOURCES))"

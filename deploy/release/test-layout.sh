@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# test-layout.sh PROGRAMS: follows docs/how-to/high-availability.md on regtest, with a container for each machine. Needs root.
+# test-layout.sh PROGRAMS [short]: follows docs/how-to/high-availability.md on regtest, with a container for each machine.
+# Needs root. With `short`, it ends once each machine has been lost.
 # The operator's computer, the desk, also has the miner, a peer, the Alertmanager, and the bridge that joins the containers.
 set -Eeuo pipefail
 shopt -s inherit_errexit
@@ -16,14 +17,16 @@ declare -A inits nspawns cgroups
 targets=7
 
 main() {
-  [ $# -eq 1 ] || die 64 "pass the folder of the five programs: test-layout.sh target/debug"
+  [[ $# -eq 1 || ($# -eq 2 && $2 == short) ]] ||
+    die 64 "pass the folder of the five programs, and perhaps 'short': test-layout.sh target/debug"
   need_containers
   programs=$1 work=$(mktemp -d /var/tmp/holdfast-layout.XXXXXX)
   trap clean_up EXIT
-  local step began
-  for step in create_image boot_all start_neighbours follow_the_page get_paid_and_pay doctor_finds_no_risk \
-    lose_each_machine add_fronts rotate_on_every_machine stop_the_gateways databases_accept_only_new_certificates \
-    new_connections_work an_alert_arrives a_drill_passes; do
+  local step began steps=(create_image boot_all start_neighbours follow_the_page get_paid_and_pay doctor_finds_no_risk
+    lose_each_machine)
+  [ $# -eq 2 ] || steps+=(add_fronts rotate_on_every_machine stop_the_gateways databases_accept_only_new_certificates
+    new_connections_work an_alert_arrives a_drill_passes)
+  for step in "${steps[@]}"; do
     began=$SECONDS
     "$step"
     echo "ok: ${step//_/ }, in $((SECONDS - began)) s"

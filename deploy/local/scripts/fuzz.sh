@@ -3,11 +3,14 @@
 #
 # Runs each unit test named fuzz_*, or those that contain NAME, under AFL++. The next run continues from the inputs in
 # target/fuzz. Fails if any of them makes a target panic or hang. Cargo also gets the other arguments.
+#
+# SEED fixes AFL++'s random numbers. Its choices also depend on timing, so it keeps each failing input.
 set -euo pipefail
 scripts=$(dirname "$(readlink -f "$0")")
 cd "$scripts/../../.."
 minutes=${1:-} only=${2:-}
-[[ $minutes =~ ^[1-9][0-9]*$ ]] || { echo "MINUTES is '$minutes': pass a whole number" >&2; exit 64; }
+seconds=$(LC_ALL=C awk -v minutes="$minutes" 'BEGIN { print minutes ~ /^[0-9]+(\.[0-9]+)?$/ ? int(60 * minutes) : 0 }')
+[ "$seconds" -gt 0 ] || { echo "MINUTES is '$minutes': pass a number above 0, such as 10 or 0.5" >&2; exit 64; }
 out=${CARGO_TARGET_DIR:-target}/fuzz
 
 packages=("${@:3}")
@@ -25,8 +28,8 @@ fuzz() { # fuzz <program> <test>
   local folder=$out/$name finding
   mkdir -p "$folder/samples"
   HOLDFAST_FUZZ_SAMPLES=$folder/samples "${run[@]}" >/dev/null
-  afl-fuzz -i "$folder/samples" -o "$folder" -V $((60 * minutes)) -t 10000 -- "${run[@]}" </dev/null >"$folder/log" 2>&1 ||
-    { tail "$folder/log" >&2; return 70; }
+  afl-fuzz -i "$folder/samples" -o "$folder" -V "$seconds" -t 10000 ${SEED:+-s "$SEED"} -- "${run[@]}" \
+    </dev/null >"$folder/log" 2>&1 || { tail "$folder/log" >&2; return 70; }
   echo "$name: $(grep -E '^(execs_done|edges_found|saved_crashes|saved_hangs) ' "$folder/default/fuzzer_stats" | xargs)"
   for finding in "$folder"/default/{crashes,hangs}/id*; do
     [ -e "$finding" ] || continue
@@ -45,6 +48,6 @@ while read -r program; do
 done <<<"$programs"
 [ ${#targets[@]} -gt 0 ] || { echo "no target's name contains '$only': leave out ONLY to run all" >&2; exit 64; }
 
-export out minutes
+export out seconds
 export -f fuzz
 printf '%s\0' "${targets[@]}" | xargs --null --max-args 2 --max-procs "${JOBS:-$(nproc)}" bash -euc 'fuzz "$@"' bash

@@ -10,6 +10,8 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
+# It has chosen the checks, and some of their targets have one of their own.
+unset ONLY
 readonly LAST_RELEASE=${FROM:-fd601b3}
 [[ ${BUDGET:-short} =~ ^(short|full)$ ]] || { echo "BUDGET is '$BUDGET': choose short or full" >&2; exit 64; }
 for variable in MINUTES SEEDS SAMPLE RUNS RESTARTS KILLS ROUNDS PEERS JOBS THREADS; do
@@ -36,27 +38,27 @@ check interop-lnd 'interop ONLY=lnd' RESTARTS=8
 check interop-cln 'interop ONLY=cln' RESTARTS=8
 check interop-eclair 'interop ONLY=eclair'
 check upgrades "upgrade-test FROM=$LAST_RELEASE" FROM PROGRAMS
-check database database-test
+check database database-test THREADS=3
 check recoveries recoveries
 check clients gateway-test KILLS=5 ROUNDS=10
 check packages package-test
-check layout layout-test
+check layout layout-test ONLY=short
 check year "year-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check chart "helm-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check stack "aws-test FROM=$LAST_RELEASE" FROM PROGRAMS
-check sealed 'sealed-test PROGRAMS=' OPTIMIZE=no
-check crashes crashes SEEDS=100
+check sealed 'sealed-test PROGRAMS=' OPTIMIZE=no ONLY=short
+check crashes crashes SEEDS=40 SEED=$seed
 check liveness liveness MINUTES=2 SEED=$seed
 check quarantine quarantine-test PEERS=30
 check chaos chaos MINUTES=3 SEED=$seed
 check day day-test OURS
 check month month-test SAMPLE=200 OPTIMIZE=no
-check adversary adversary OPTIMIZE=no JOBS="$(nproc)" THREADS=1 MINUTES=1 SEED=$seed RUNS STOPS
+check adversary adversary OPTIMIZE=no JOBS="$(nproc)" THREADS=1 MINUTES=0.25 SEED=$seed RUNS STOPS
 check mutants mutants SAMPLE=40 SEED=$seed
 check histories histories MINUTES=3 SEED=$seed
 check cold cold-test
 check older-core older-core-test
-check fuzz fuzz MINUTES=1
+check fuzz fuzz MINUTES=0.5 SEED=$seed
 
 main() {
   local only_results=false
@@ -121,11 +123,10 @@ run() {
     read -ra words <<<"${arguments[$name]} $(short_settings_of "$name")"
     echo "== make ${words[*]}"
     log=$folder/$name-$(($(failures "$name") + 1)).log
-    # The ONLY that chose the checks must not reach a target that has its own.
+    # make also hands its ONLY on in MAKEFLAGS.
     if ! "${MAKE:-make}" --no-print-directory ONLY= "${words[@]}" 2>&1 | tee --ignore-interrupts "$log"; then
       result=failed note=$log
-    # Cargo succeeds if a filter matches no test. nextest, which prints a summary, does not.
-    elif grep -q '^test result:' "$log" && ! grep -qE '^test result: ok. [1-9]|^ *Summary \[' "$log"; then
+    elif has_idle_call "$log"; then
       result=failed note="no test matched: $log"
     else
       result=passed
@@ -137,6 +138,14 @@ run() {
     stopped=true
   fi
   $stopped || echo "$result|$((SECONDS - began))|$(settings_of "$name")|$note" >>"$folder/$name.results"
+}
+
+# Cargo succeeds if a filter matches no test. Each of its calls prints that it has finished the build, and then its results.
+has_idle_call() { # has_idle_call <log>
+  awk '/Finished.* profile/ { if (has_result && !has_passed) exit; has_result = has_passed = 0 }
+    /^test result:/ { has_result = 1 }
+    /^test result: ok. [1-9]/ { has_passed = 1 }
+    END { exit !(has_result && !has_passed) }' "$1"
 }
 
 # Prints all that a check needs and this machine lacks. The targets install everything else themselves, or fail.

@@ -52,8 +52,17 @@ fn a_failed_check_is_repeated_last_and_its_failure_stays_visible() {
 
 #[test]
 fn a_check_that_runs_no_test_fails() {
-    let run = Repository::new().run("ldk='echo test result: ok. 0 passed; exit' make test-extended ONLY=ldk");
-    assert!(!run.success && run.row("ldk").contains("no test matched"));
+    let [call, idle, busy] = ["Finished test profile", "test result: ok. 0 passed", "test result: ok. 2 passed"];
+    for (lines, passes) in [
+        (&[call, idle][..], false),
+        (&[call, idle, call, busy], false),
+        (&[call, busy, call, idle], false),
+        (&[call, call, idle, busy, idle], true),
+    ] {
+        let prints = lines.join("; echo ");
+        let run = Repository::new().run(&format!("ldk='echo {prints}; exit' make test-extended ONLY=ldk"));
+        assert_eq!((run.success, run.row("ldk").contains("no test matched")), (passes, !passes), "{lines:?}");
+    }
 }
 
 #[test]
@@ -84,9 +93,9 @@ fn budgets_are_short_unless_one_variable_asks_for_those_of_the_targets() {
     let repository = Repository::new();
     let run = |make: &str| repository.run(&format!("adversary='echo got $HOLDFAST_MINUTES $HOLDFAST_SEED' {make}"));
     let short = run(THREE);
-    let seed = short.row("got").strip_prefix("1 ").unwrap();
+    let seed = short.row("got").strip_prefix("0.25 ").unwrap();
     assert!(short.row("adversary").contains("with BUDGET=short "));
-    assert!(short.row("adversary").ends_with(&format!(" MINUTES=1 SEED={seed}")));
+    assert!(short.row("adversary").ends_with(&format!(" MINUTES=0.25 SEED={seed}")));
 
     let full = run(&format!("{THREE} BUDGET=full"));
     assert_eq!(full.checks(), ["crashes", "adversary"]);
@@ -95,6 +104,32 @@ fn budgets_are_short_unless_one_variable_asks_for_those_of_the_targets() {
 
     let wrong = run(&format!("{THREE} BUDGET=long"));
     assert!(!wrong.success && wrong.text.contains("choose short or full"));
+}
+
+#[test]
+fn each_search_gets_the_seed_of_its_commit() {
+    let repository = Repository::new();
+    let tell = "crashes='echo from $HOLDFAST_CRASH_SEED' adversary='echo also $HOLDFAST_SEED'";
+    let seeds = [(); 2].map(|()| {
+        let run = repository.run(&format!("git commit --allow-empty --message next && {tell} {THREE}"));
+        assert_eq!(run.row("from"), run.row("also"));
+        assert!(run.row("crashes").ends_with(&format!(" SEED={}", run.row("from"))));
+        run.row("from").to_owned()
+    });
+    assert_ne!(seeds[0], seeds[1]);
+}
+
+#[test]
+fn only_the_short_budget_runs_a_part_of_a_deployment() {
+    let repository = Repository::new();
+    // These stand in for root and for the containers.
+    let stand_ins = "mkdir bin && ln --symbolic /bin/true bin/unshare && ln --force --symbolic /bin/echo \
+        deploy/release/test-layout.sh && git add . && git commit --message stand-ins";
+    assert!(repository.run(stand_ins).success);
+    for (budget, arguments) in [("short", "target/debug short"), ("full", "target/debug")] {
+        let run = repository.run(&format!("PATH=$HOME/bin:$PATH make test-extended ONLY=layout BUDGET={budget}"));
+        assert!(run.success && run.text.lines().any(|line| line == arguments), "{budget}");
+    }
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! starts it, handles its events and blocks, and commits, and it can crash between any two steps. Its keys are in the real
 //! signer's core, including rules and guard. A seed determines the steps, and a failure prints it.
 //!
-//! `HOLDFAST_CRASH_SEEDS=n` runs n seeds. `HOLDFAST_CRASH_SEED=s` runs only the seed s. `HOLDFAST_CRASH_LOG=n` prints
-//! the last n lines that the nodes logged before a run failed.
+//! `HOLDFAST_CRASH_SEED=s` runs the seed s. `HOLDFAST_CRASH_SEEDS=n` runs n seeds, from s or from 1 on.
+//! `HOLDFAST_CRASH_LOG=n` prints the last n lines that the nodes logged before a run failed.
 
 mod bitcoind;
 mod chain;
@@ -111,10 +111,8 @@ fn run_here(plan: Plan) -> Result<Figures, Vec<Violation>> {
 
 fn seeds(default: u64) -> Vec<u64> {
     let number = |name| std::env::var(name).ok().and_then(|value| value.parse().ok());
-    match number("HOLDFAST_CRASH_SEED") {
-        Some(seed) => vec![seed],
-        None => (1..=number("HOLDFAST_CRASH_SEEDS").unwrap_or(default)).collect(),
-    }
+    let (first, count) = number("HOLDFAST_CRASH_SEED").map_or((1, default), |seed| (seed, 1));
+    (first..first + number("HOLDFAST_CRASH_SEEDS").unwrap_or(count)).collect()
 }
 
 /// Runs all seeds, on all processors. Returns the sum of their figures, and the failures.
