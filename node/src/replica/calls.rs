@@ -299,6 +299,8 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
+        // After an earlier restore, `unless_lost` would answer even while the node is held for another.
+        self.0.restore().admit_soon().await?;
         let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
         self.0.onchain.unless_lost(&request, Box::pin(send)).await
     }

@@ -5,7 +5,7 @@ use std::process::Output;
 
 use anyhow::Result;
 use bitcoin::{Address, Amount};
-use holdfast_local::{Probe, web};
+use holdfast_local::{Deployment, Probe, web};
 use holdfast_proto::node::v1::{self, ChannelState};
 use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 
@@ -92,6 +92,32 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     let metrics = web::get(&scene.signer().health(), "/metrics").await.unwrap().body;
     let refusals = web::metric(&metrics, "holdfast_signer_refusals_total{rule=\"holder-revoked\"}");
     assert_eq!(refusals.unwrap_or(0.0), 0.0, "the node has tried to publish a revoked state");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_second_restore_holds_a_withdrawal_as_the_first_did() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["bob"]).durable(false)).await?;
+    scene.fund_all(2, Amount::from_sat(1_000_000)).await?;
+    let payee = scene.bob().new_address().await?.to_string();
+    for key in ["first", "second"] {
+        scene.stop_replicas()?;
+        let old = scene.postgres().back_up().await?;
+        scene.start_replicas().await?;
+        let send = ["wallet", "send", &payee, "200000sat", "--idempotency-key", key];
+        let sent = scene.ok(&send);
+        scene.unconfirmed_spender("the withdrawal", first_input(&sent["transaction"])).await?;
+        scene.mine(1).await?;
+
+        scene.stop_replicas()?;
+        scene.postgres().restore(&old).await?;
+        scene.start_replicas().await?;
+        let said = scene.fails(&send);
+        assert!(said.contains("database-behind"), "{key}: {said}");
+        scene.ok(&["database", "accept-loss", "--yes"]);
+        assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
+        scene.ok(&["database", "decide", "--rest", "--failed"]);
+    }
+    Ok(())
 }
 
 fn first_input(transaction: &serde_json::Value) -> bitcoin::OutPoint {
