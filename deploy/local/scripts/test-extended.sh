@@ -54,8 +54,8 @@ check chaos chaos MINUTES=3 SEED=$seed
 check day day-test OURS
 check month month-test SAMPLE=200 OPTIMIZE=no
 check adversary adversary OPTIMIZE=no JOBS="$(nproc)" THREADS=1 MINUTES=0.25 SEED=$seed RUNS STOPS
-check mutants mutants SAMPLE=40 SEED=$seed
-check histories histories MINUTES=3 SEED=$seed
+check mutants mutants SAMPLE=80 SEED=$seed
+check histories histories MINUTES=1 ROUNDS=4 SEED=$seed
 check cold cold-test
 check older-core older-core-test
 check fuzz fuzz MINUTES=0.5 SEED=$seed
