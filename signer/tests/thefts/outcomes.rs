@@ -110,6 +110,22 @@ fn the_leader_shows_a_preimage_that_only_the_chain_has_revealed() {
 }
 
 #[test]
+fn an_htlc_that_nobody_claims_keeps_its_order_in_use_until_it_is_taken() {
+    let (mut world, of) = capped();
+    world.order_payment(1, SAT).unwrap();
+    world.agree(of, |terms| terms.outgoing(1, SAT)).unwrap();
+    world.release(1).unwrap();
+    world.publish(of, THEIRS, 1).unwrap();
+    let htlc = world.unspent_htlcs(of).remove(0);
+    world.ignore_alarms(htlc.cltv_expiry + 150 - world.height());
+    let abandoned = of_hash(&world, 1);
+    assert_eq!((abandoned.state(), abandoned.paid_msat), (InUse, SAT * 1000));
+    world.spend_htlc(of, &htlc, Spender::Node).unwrap();
+    world.ignore_alarms(6);
+    assert_eq!(of_hash(&world, 1).state(), Uncertain);
+}
+
+#[test]
 fn an_order_is_uncertain_if_the_allowance_has_paid_its_hash_or_records_are_lost() {
     let mut world = bounded();
     let of = world.channel(BTC, 0);

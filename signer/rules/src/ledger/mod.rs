@@ -353,6 +353,11 @@ impl Ledger {
         self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.is_pending() && htlc.is_settled())
     }
 
+    /// Whether the peer can still claim an outgoing HTLC of this hash, even one that the kernel has booked as spent.
+    pub fn is_offering(&self, hash: &Digest) -> bool {
+        self.of(hash).iter().any(|htlc| htlc.listed.outgoing && htlc.is_pending())
+    }
+
     /// Whether the node may have claimed an HTLC of this hash that is still pending. It claims none that is only half added.
     pub fn may_be_claiming(&self, hash: &Digest, tip: u32) -> bool {
         let is_claimable = |htlc: &Htlc| self.places().all(|place| htlc.state(place) != State::Absent);

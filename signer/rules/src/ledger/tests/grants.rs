@@ -118,6 +118,14 @@ fn an_order_learns_what_has_left_under_its_hash() {
 }
 
 #[test]
+fn a_ledger_offers_only_pending_outgoing_htlcs() {
+    for (htlcs, is_offering) in [("out p.p.", true), ("out s.s. known", false), ("in p.p.", false)] {
+        let ledger = sketch(htlcs);
+        assert_eq!([HASH, OTHER_HASH].map(|hash| ledger.is_offering(&hash)), [is_offering, false], "{htlcs}");
+    }
+}
+
+#[test]
 fn an_order_whose_htlc_has_failed_is_unpaid() {
     let mut node = granted(&[sketch("out p.p.")], Purse::Order, 1);
     purses::release(&mut node, &HASH);

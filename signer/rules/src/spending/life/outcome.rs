@@ -8,7 +8,7 @@ use crate::{
     channel::Digest,
     orders::Purpose,
     purses::{self, Purse},
-    spending::Books,
+    spending::{Books, settle::ANY},
 };
 
 pub fn of_hash(books: &dyn Books, hash: &Digest) -> OrderOutcome {
@@ -16,11 +16,14 @@ pub fn of_hash(books: &dyn Books, hash: &Digest) -> OrderOutcome {
     let lives = ids.iter().filter_map(|id| Life::get(books, id));
     let life = lives.max_by_key(|life| (life.spent_msat, life.is_closed, life.is_uncertain));
     let is_granted = purses::grant(books, hash).is_some_and(|grant| is_payment(grant.purse()));
+    let is_offered = || books.ledgers_with(hash, &ANY).iter().any(|ledger| ledger.is_offering(hash));
     let state = match life {
         _ if is_granted => OrderState::InUse,
         Some(life) if life.spent_msat > 0 && (life.proof.is_some() || life.id == Purpose::internal(hash)) => {
             OrderState::CarriedOut
         }
+        // The kernel counts an HTLC as spent if it stays unclaimed on chain for long. Either side can still take it.
+        Some(life) if life.spent_msat > 0 && is_offered() => OrderState::InUse,
         Some(life) if life.is_closed || life.is_uncertain => OrderState::Uncertain,
         _ if former::is_paid(books, hash) => OrderState::Uncertain,
         Some(_) => OrderState::Unpaid,
