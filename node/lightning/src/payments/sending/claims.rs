@@ -26,6 +26,14 @@ pub struct ChainClaims {
     preimages: Mutex<HashMap<PaymentHash, PaymentPreimage>>,
 }
 
+/// Which of the blocks since the backup a search has read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Searched {
+    All,
+    /// The older ones are pruned, or too many.
+    Newest,
+}
+
 impl ChainClaims {
     pub fn new(bitcoind: Arc<Bitcoind>) -> Self {
         Self { bitcoind, searched: Default::default(), preimages: Mutex::default() }
@@ -37,22 +45,22 @@ impl ChainClaims {
     }
 
     /// Reads the blocks since this Unix time that a bitcoind still has. It fetches no block twice.
-    pub(super) async fn search(&self, since_s: u64) -> Result<(), Error> {
+    pub(super) async fn search(&self, since_s: u64) -> Result<Searched, Error> {
         let mut searched = self.searched.lock().await;
         let tip = self.bitcoind.height().await.map_err(unavailable)?;
         let mut hash = self.bitcoind.block_hash(tip).await.map_err(unavailable)?;
-        for _ in (self.bitcoind.oldest_block().max(1)..=tip).take(MOST_BLOCKS) {
+        for height in (self.bitcoind.oldest_block().max(1)..=tip).rev().take(MOST_BLOCKS) {
             let header = match searched.get(&hash) {
                 Some(header) => *header,
                 None => self.read(hash).await?,
             };
             searched.insert(hash, header);
-            if u64::from(header.time) + MARGIN_S < since_s {
-                break;
+            if u64::from(header.time) + MARGIN_S < since_s || height == 1 {
+                return Ok(Searched::All);
             }
             hash = header.prev_blockhash;
         }
-        Ok(())
+        Ok(Searched::Newest)
     }
 
     async fn read(&self, hash: BlockHash) -> Result<Header, Error> {

@@ -29,6 +29,7 @@ use tokio::{
 use super::{
     Sending,
     accepted::{Entry, Record, Stage},
+    claims::Searched,
     job::{Job, damaged},
 };
 use crate::commit::queue::CommitLock;
@@ -101,7 +102,8 @@ impl Sending {
                 return Err(Error::misuse("preimage", "does not match the payment's hash"));
             }
         } else {
-            must_be_unpaid(&record, &self.searched_outcome(id, &record).await?)?;
+            let (outcome, searched) = self.searched_outcome(id, &record).await?;
+            must_be_unpaid(&record, &outcome, searched)?;
         }
         let decide = |locked: &CommitLock<'_>| {
             self.calls.must_run()?;
@@ -119,7 +121,7 @@ impl Sending {
     /// Fails the lost payments of which the signers and the chain know nothing.
     pub(crate) async fn fail_unknown(&self) -> Result<(), Error> {
         for (id, record) in self.accepted.records() {
-            if record.may_be_paid && self.searched_outcome(id, &record).await?.state() == OrderState::Unknown {
+            if record.may_be_paid && self.searched_outcome(id, &record).await?.0.state() == OrderState::Unknown {
                 self.decide_lost(id, None).await?;
             }
         }
@@ -140,10 +142,10 @@ impl Sending {
     }
 
     /// Returns the outcome once the chain is searched up to its tip. Call it before you declare a payment failed.
-    async fn searched_outcome(&self, id: [u8; 32], record: &Record) -> Result<OrderOutcome, Error> {
+    async fn searched_outcome(&self, id: [u8; 32], record: &Record) -> Result<(OrderOutcome, Searched), Error> {
         let outcome = self.final_outcome(id, record).await?;
-        self.claims.search(self.restore.lost_since_s()).await?;
-        Ok(self.with_chain_claim(outcome))
+        let searched = self.claims.search(self.restore.lost_since_s()).await?;
+        Ok((self.with_chain_claim(outcome), searched))
     }
 
     /// Lets a claim on chain decide an outcome that the signers cannot tell.
@@ -260,14 +262,15 @@ impl Sending {
     }
 }
 
-fn must_be_unpaid(record: &Record, outcome: &OrderOutcome) -> Result<(), Error> {
+fn must_be_unpaid(record: &Record, outcome: &OrderOutcome, searched: Searched) -> Result<(), Error> {
     let why = match outcome.state() {
         OrderState::InUse | OrderState::CarriedOut if !is_short(record, outcome) => {
             "is paid or still in flight: wait until the node ends it"
         }
-        // The block with its claim may be pruned.
-        OrderState::Uncertain if outcome.paid_msat >= record.amount_msat.max(1) => {
-            "is paid, because the signers have seen its money leave: ask its payee for the preimage, and decide with that"
+        // The signers also count an HTLC as paid that we have taken back late. Only the blocks tell the two apart.
+        OrderState::Uncertain if outcome.paid_msat >= record.amount_msat.max(1) && searched != Searched::All => {
+            "counts as paid at the signers, and its claim may be in a block that is pruned or over two weeks old: ask its \
+            payee for the preimage, and decide with that"
         }
         _ => return Ok(()),
     };
@@ -292,12 +295,18 @@ mod tests {
     use super::{super::budget::Budget, *};
 
     #[test]
-    fn a_payment_whose_money_has_left_cannot_fail_for_lack_of_its_preimage() {
+    fn a_payment_that_counts_as_paid_can_fail_only_if_no_block_has_its_claim() {
         let budget = Budget { max_fee_msat: 0, timeout: Duration::ZERO };
         let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, 5000, budget);
-        for (paid_msat, may_fail) in [(0, true), (4999, true), (5000, false)] {
-            let outcome = OrderOutcome { state: OrderState::Uncertain.into(), paid_msat, ..Default::default() };
-            assert_eq!(must_be_unpaid(&record, &outcome).is_ok(), may_fail, "{paid_msat}");
+        for (state, paid_msat, searched, may_fail) in [
+            (OrderState::Uncertain, 0, Searched::Newest, true),
+            (OrderState::Uncertain, 4999, Searched::Newest, true),
+            (OrderState::Uncertain, 5000, Searched::Newest, false),
+            (OrderState::Uncertain, 5000, Searched::All, true),
+            (OrderState::InUse, 5000, Searched::All, false),
+        ] {
+            let outcome = OrderOutcome { state: state.into(), paid_msat, ..Default::default() };
+            assert_eq!(must_be_unpaid(&record, &outcome, searched).is_ok(), may_fail, "{outcome:?}, {searched:?}");
         }
     }
 }

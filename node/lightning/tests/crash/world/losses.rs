@@ -30,6 +30,12 @@ fn p6_a_clients_books_equal_the_peers_after_lost_commits() {
     assert!(runs == 1 || (losses_accepted > 0 && settled > 0), "the runs have lost or paid nothing");
 }
 
+/// The node takes back a lost payment's HTLC so late that the signer has counted it as spent.
+#[test]
+fn p6_a_lost_payment_whose_htlc_returns_late_can_be_declared_failed() {
+    std::thread::spawn(|| Run::play(8_483_266)).join().unwrap().unwrap();
+}
+
 struct Run {
     world: World,
     client: Client,
