@@ -11,7 +11,10 @@ use std::{
 use bitcoin::{BlockHash, Witness, block::Header};
 use holdfast_chain::{Bitcoind, explain};
 use holdfast_proto::error::Error;
-use lightning::types::payment::{PaymentHash, PaymentPreimage};
+use lightning::{
+    chain::channelmonitor::ANTI_REORG_DELAY,
+    types::payment::{PaymentHash, PaymentPreimage},
+};
 use lightning_block_sync::{BlockData, BlockSource};
 
 /// The search begins this long before the backup, because neither a block's timestamp nor our clock is exact.
@@ -45,9 +48,15 @@ impl ChainClaims {
     }
 
     /// Reads the blocks since this Unix time that a bitcoind still has. It fetches no block twice.
-    pub(super) async fn search(&self, since_s: u64) -> Result<Searched, Error> {
+    ///
+    /// Fails if bitcoind lacks a block that is final for signers at `signers_height`. They no longer wait for an HTLC that
+    /// was claimed in it.
+    pub(super) async fn search(&self, since_s: u64, signers_height: Option<u32>) -> Result<Searched, Error> {
         let mut searched = self.searched.lock().await;
         let tip = self.bitcoind.height().await.map_err(unavailable)?;
+        if let Some(height) = signers_height.filter(|height| tip + ANTI_REORG_DELAY <= *height) {
+            return Err(unavailable(format!("it is at block {tip}, and the signers at {height}: let it catch up")));
+        }
         let mut hash = self.bitcoind.block_hash(tip).await.map_err(unavailable)?;
         for height in (self.bitcoind.oldest_block().max(1)..=tip).rev().take(MOST_BLOCKS) {
             let header = match searched.get(&hash) {

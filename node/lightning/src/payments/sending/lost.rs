@@ -134,7 +134,7 @@ impl Sending {
             sleep(SEARCH_INTERVAL).await;
             if self.restore.loss_accepted_ms().is_some()
                 && self.accepted.records().iter().any(|(_, record)| record.may_be_paid)
-                && let Err(error) = self.claims.search(self.restore.lost_since_s()).await
+                && let Err(error) = self.claims.search(self.restore.lost_since_s(), None).await
             {
                 tracing::debug!(%error, "cannot search the chain for lost payments");
             }
@@ -144,8 +144,15 @@ impl Sending {
     /// Returns the outcome once the chain is searched up to its tip. Call it before you declare a payment failed.
     async fn searched_outcome(&self, id: [u8; 32], record: &Record) -> Result<(OrderOutcome, Searched), Error> {
         let outcome = self.final_outcome(id, record).await?;
-        let searched = self.claims.search(self.restore.lost_since_s()).await?;
+        let searched = self.claims.search(self.restore.lost_since_s(), Some(self.signers_height().await?)).await?;
         Ok((self.with_chain_claim(outcome), searched))
+    }
+
+    async fn signers_height(&self) -> Result<u32, Error> {
+        let keys = self.keys.clone();
+        let answer = spawn_blocking(move || keys.connect_blocks(0, &[])).await;
+        let tip = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))?;
+        tip.map(|tip| tip.height).map_err(|error| Error::unavailable(format!("the signers' newest block: {error}")))
     }
 
     /// Lets a claim on chain decide an outcome that the signers cannot tell.

@@ -219,6 +219,7 @@ impl Run {
         let payment = self.world.payment(PaymentHash(hash)).clone();
         let preimage = payment.claimed.then_some(payment.preimage.0);
         let payments = self.world.ours.node.payments.clone();
+        self.world.around.bitcoind.show();
         let decided = self.world.call(async move { payments.sending.decide_lost(hash, preimage).await });
         self.story.push(format!("the operator decides {}: {decided:?}", payment.hash));
         // Only a watchtower takes back an HTLC that the store has lost, and the harness has none. So "pending" stays true.

@@ -194,8 +194,7 @@ fn p6_a_key_does_not_get_the_success_of_its_lost_retry() {
     }
 }
 
-#[test]
-fn p6_a_lost_payment_that_the_signers_do_not_know_waits_for_an_operator() {
+fn with_lost_payment_that_the_signers_do_not_know() -> World {
     let mut world = World::with_payee();
     world.order_payment();
     world.crash();
@@ -209,11 +208,35 @@ fn p6_a_lost_payment_that_the_signers_do_not_know_waits_for_an_operator() {
     world.ours.queue.with_state(|locked| node.payments.sending.accepted.put(locked, hash().0, entry));
     node.restore().note_stale(ChannelId([0; 32]));
     world.witness(async move { node.accept_database_loss().await }).unwrap();
+    world
+}
+
+#[test]
+fn p6_a_lost_payment_that_the_signers_do_not_know_waits_for_an_operator() {
+    let mut world = with_lost_payment_that_the_signers_do_not_know();
     for leader in ["the same", "the next"] {
         assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 0), "{leader} leader");
         world.crash();
     }
     assert_eq!((world.decide(None), world.status()), (Ok(()), Some(Failed)));
+}
+
+#[test]
+fn p6_no_lost_payment_fails_while_bitcoind_lacks_a_block_that_is_final_for_the_signers() {
+    for (lacking, status) in [(5, Failed), (6, Pending)] {
+        let mut world = with_lost_payment_that_the_signers_do_not_know();
+        world.commit_all();
+        world.around.bitcoind.show();
+        (0..lacking).for_each(|_| world.chain.lock().unwrap().mine());
+        world.ours.keys.see(&world.chain);
+        let decided = world.decide(None);
+        assert_eq!(world.status(), Some(status), "{lacking} blocks behind: {decided:?}");
+        if status == Pending {
+            assert!(matches!(decided, Err(Error::Unavailable { .. })), "{decided:?}");
+            world.around.bitcoind.show();
+            assert_eq!((world.decide(None), world.status()), (Ok(()), Some(Failed)));
+        }
+    }
 }
 
 #[test]
