@@ -7,13 +7,16 @@
 use std::{
     cell::Cell,
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
-    blinded_path::message::{BlindedMessagePath, MessageContext, MessageForwardNode},
+    blinded_path::{
+        IntroductionNode,
+        message::{BlindedMessagePath, MessageContext, MessageForwardNode},
+    },
     ln::channel_state::ChannelDetails,
     onion_message::messenger::{DefaultMessageRouter, Destination, MessageRouter, OnionMessagePath},
     routing::gossip::{NodeId, NodeInfo},
@@ -27,23 +30,53 @@ pub struct ReachableRouter {
     graph: Arc<Graph>,
     keys: Arc<RemoteKeys>,
     ldk: DefaultMessageRouter<Arc<Graph>, Logger, Arc<RemoteKeys>>,
+    channels: Mutex<OurChannels>,
+}
+
+/// What LDK does not tell a router.
+#[derive(Default)]
+struct OurChannels {
     /// The confirmations of each peer's oldest channel.
-    ages: Mutex<HashMap<PublicKey, u32>>,
+    ages: HashMap<PublicKey, u32>,
+    /// The peer of each short channel id.
+    peers: HashMap<u64, PublicKey>,
+}
+
+impl OurChannels {
+    /// Names the path's first node by its id, if it is named by one of our channels. LDK looks only in the graph, which may
+    /// lack a new channel after a takeover, just when LDK repeats each request for an invoice for the only time.
+    fn resolve(&self, us: &PublicKey, path: BlindedMessagePath) -> BlindedMessagePath {
+        let IntroductionNode::DirectedShortChannelId(end, scid) = path.introduction_node() else { return path };
+        match self.peers.get(scid) {
+            Some(peer) => beginning_at(*end.select_pubkey(us, peer), &path),
+            None => path,
+        }
+    }
+}
+
+fn beginning_at(first: PublicKey, path: &BlindedMessagePath) -> BlindedMessagePath {
+    BlindedMessagePath::from_blinded_path(first, path.blinding_point(), path.blinded_hops().to_vec())
 }
 
 impl ReachableRouter {
     pub fn new(graph: Arc<Graph>, keys: Arc<RemoteKeys>) -> Self {
-        Self { ldk: DefaultMessageRouter::new(graph.clone(), keys.clone()), graph, keys, ages: Mutex::default() }
+        Self { ldk: DefaultMessageRouter::new(graph.clone(), keys.clone()), graph, keys, channels: Mutex::default() }
     }
 
-    /// LDK does not tell a router how old a peer's channel is.
-    pub fn learn_ages(&self, channels: &[ChannelDetails]) {
-        let mut ages = HashMap::new();
+    pub fn learn_channels(&self, channels: &[ChannelDetails]) {
+        let mut ours = OurChannels::default();
         for channel in channels {
-            let age: &mut u32 = ages.entry(channel.counterparty.node_id).or_default();
+            let peer = channel.counterparty.node_id;
+            let age = ours.ages.entry(peer).or_default();
             *age = channel.confirmations.unwrap_or(0).max(*age);
+            ours.peers.extend(channel.short_channel_id.map(|scid| (scid, peer)));
         }
-        *self.ages.lock().unwrap_or_else(PoisonError::into_inner) = ages;
+        *self.channels() = ours;
+    }
+
+    fn channels(&self) -> MutexGuard<'_, OurChannels> {
+        // Each change is a single assignment.
+        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// A router for one offer or refund.
@@ -56,7 +89,7 @@ impl ReachableRouter {
     fn by_node_id(&self, path: BlindedMessagePath) -> BlindedMessagePath {
         let first = path.public_introduction_node_id(&self.graph.read_only()).and_then(|id| id.as_pubkey().ok());
         match first {
-            Some(id) => BlindedMessagePath::from_blinded_path(id, path.blinding_point(), path.blinded_hops().to_vec()),
+            Some(id) => beginning_at(id, &path),
             None => path,
         }
     }
@@ -87,6 +120,10 @@ fn entry(
 
 impl MessageRouter for ReachableRouter {
     fn find_path(&self, sender: PublicKey, peers: Vec<PublicKey>, to: Destination) -> Result<OnionMessagePath, ()> {
+        let to = match to {
+            Destination::BlindedPath(path) => Destination::BlindedPath(self.channels().resolve(&sender, path)),
+            node @ Destination::Node(_) => node,
+        };
         self.ldk.find_path(sender, peers, to)
     }
 
@@ -98,7 +135,7 @@ impl MessageRouter for ReachableRouter {
         peers: Vec<MessageForwardNode>,
         secp: &Secp256k1<T>,
     ) -> Result<Vec<BlindedMessagePath>, ()> {
-        let first = entry(&self.graph, &self.ages.lock().unwrap_or_else(PoisonError::into_inner), &us, &peers);
+        let first = entry(&self.graph, &self.channels().ages, &us, &peers);
         let through_peer = first.map(|node_id| {
             // By node id, so that the path outlasts the channel.
             let hops = [MessageForwardNode { node_id, short_channel_id: None }];
@@ -148,7 +185,11 @@ impl MessageRouter for OfferRouter<'_> {
 #[cfg(test)]
 mod tests {
     use bitcoin::{Network, secp256k1::SecretKey};
-    use lightning::types::features::ChannelFeatures;
+    use lightning::{
+        blinded_path::BlindedHop,
+        types::features::ChannelFeatures,
+        util::ser::{Readable, Writeable},
+    };
 
     use super::*;
     use crate::logger::TracingLogger;
@@ -179,6 +220,21 @@ mod tests {
         assert_eq!(entry_with(&[HONEST, STRANGER, STRANGER]), Some(id(HONEST)));
         assert_eq!(entry_with(&[US, HONEST, STRANGER, STRANGER]), Some(id(HONEST)));
         assert_eq!(entry_with(&[]), Some(id(HONEST)));
+    }
+
+    #[test]
+    fn p7_a_path_that_begins_at_one_of_our_channels_needs_no_graph() {
+        let ours = |scid| OurChannels { peers: HashMap::from([(scid, id(HONEST))]), ..Default::default() };
+        for (first, other) in [(US, HONEST), (HONEST, US)] {
+            let hop = BlindedHop { blinded_node_id: id(8), encrypted_payload: vec![1, 2, 3] };
+            let by_node = BlindedMessagePath::from_blinded_path(id(first), id(9), vec![hop]);
+            // Instead of its 33 bytes, BOLT 1 lets a channel name a node, after a 1 if its id is the greater one.
+            let end = u8::from(id(first).serialize() > id(other).serialize());
+            let bytes = [&[end][..], &7u64.to_be_bytes(), &by_node.encode()[33..]].concat();
+            let by_channel = BlindedMessagePath::read(&mut &bytes[..]).unwrap();
+            assert_eq!(ours(7).resolve(&id(US), by_channel.clone()), by_node);
+            assert_eq!(ours(8).resolve(&id(US), by_channel.clone()), by_channel);
+        }
     }
 
     #[test]

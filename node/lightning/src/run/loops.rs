@@ -75,6 +75,7 @@ impl Background {
         queue.with_state(|locked| events.channels.backups.refresh(locked));
         node.finish_updates(&*events).await;
         block_in_place(|| queue.with_state(|locked| node.channels.prices.level_all(locked)));
+        learn_channels(&node);
         let mut tasks = JoinSet::new();
         tasks.spawn(on_own_thread("ldk-events", handle_events(node.clone(), events.clone(), onion_messenger.clone())));
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
@@ -110,7 +111,7 @@ impl Background {
         spawn("consolidation", node.onchain.clone().consolidate_when_cheap().boxed());
         spawn("rescan", node.onchain.clone().scan_overlooked().boxed());
         spawn("ceiling", node.onchain.clone().keep_ceiling().boxed());
-        spawn("peer-ages", learn_ages(node.clone()).boxed());
+        spawn("peer-ages", keep_learning_channels(node.clone()).boxed());
         spawn("uptimes", node.channels.clone().measure_uptimes().boxed());
         spawn("slots", measure_slots(node.clone()).boxed());
         if let Some((source, outbound)) = rapid_sync {
@@ -266,11 +267,15 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
     }
 }
 
-async fn learn_ages(node: Arc<LightningNode>) {
+async fn keep_learning_channels(node: Arc<LightningNode>) {
     loop {
-        block_in_place(|| node.payments.offers.message_router.learn_ages(&node.manager.list_channels()));
         sleep(Duration::from_secs(5)).await;
+        learn_channels(&node);
     }
+}
+
+fn learn_channels(node: &LightningNode) {
+    block_in_place(|| node.payments.offers.message_router.learn_channels(&node.manager.list_channels()));
 }
 
 async fn measure_slots(node: Arc<LightningNode>) {
