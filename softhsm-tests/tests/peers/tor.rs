@@ -66,6 +66,8 @@ impl Stage {
         )?;
         println!("a consensus after {agreed:?}, circuits after {:?}", began.elapsed());
         let haproxy = Haproxy::start(scene, door).await?;
+        ours.meet(&theirs).await?;
+        println!("onion services after {:?}", began.elapsed());
         let to_us = theirs.forward(&ours.onion()?).await?;
         let mirror = Mirror::start(scene).await?;
         Ok(Self { network, ours, theirs, to_us, _haproxy: haproxy, mirror })

@@ -17,12 +17,19 @@ use tokio::{
 use tokio_socks::tcp::Socks5Stream;
 
 use super::{TorNetwork, private_folder, process, replaced};
-use crate::{ports::Port, process::Process, wait::Probe};
+use crate::{
+    ports::Port,
+    process::Process,
+    wait::{Probe, wait_for},
+};
 
 /// Written for real machines.
 const TORRC: &str = include_str!("../../../../tor/torrc");
 /// It takes a few seconds once there is a consensus.
 const START: Duration = Duration::from_secs(90);
+/// A new onion service is usually reachable within seconds.
+const REACH: Duration = Duration::from_secs(30);
+const RESTARTS: usize = 3;
 
 #[derive(Debug)]
 pub struct Tor {
@@ -111,6 +118,29 @@ impl Tor {
         // StreamID, status, CircuitID, target.
         let circuits = lines.iter().filter_map(|line| line.split_once(" SUCCEEDED ")?.1.split(' ').next());
         Ok(circuits.map(str::to_owned).collect())
+    }
+
+    /// Waits until each of two Tors has reached the other's onion service. What is behind it sees an empty connection.
+    ///
+    /// In a network this young, all attempts may fail for minutes. Both Tors then start again, and so forget their
+    /// descriptors, introduction points and failures.
+    pub async fn meet(&self, other: &Self) -> Result<()> {
+        let both_ways = async || tokio::try_join!(self.reach(other), other.reach(self));
+        for _ in 0..RESTARTS {
+            let Err(error) = both_ways().await else { return Ok(()) };
+            eprintln!("starting both Tors again: {error:#}");
+            for tor in [self, other] {
+                tor.stop()?;
+                tor.start().await?;
+            }
+        }
+        both_ways().await.map(drop)
+    }
+
+    async fn reach(&self, other: &Self) -> Result<()> {
+        let (socks, onion) = (self.socks(), other.onion()?);
+        let connect = async || Ok(Probe::Ready(Socks5Stream::connect(socks.as_str(), onion.as_str()).await?));
+        wait_for(&format!("{} to reach {}", self.name, other.name), REACH, connect).await.map(drop)
     }
 
     /// Opens a port that leads through this Tor to `target`, over circuits that nothing else uses.
