@@ -44,8 +44,8 @@ customize() { # customize <root>
   dpkg-scanpackages . >Packages
 
   /usr/bin/python3 -m venv pip
-  # Some packages come only as sources, and building those needs PyPI.
-  pip/bin/pip wheel --quiet --requirement "$patroni"
+  # Some packages come only as sources, and building those needs PyPI. Debian 12's pip fetches their build tools only on request.
+  pip/bin/pip wheel --quiet --use-pep517 --requirement "$patroni"
   rm -r pip
   printf '[global]\nno-index = true\nfind-links = /opt/mirror\n' >"$1/etc/pip.conf"
   # A test with many machines can give most of them this Patroni, which setup.sh accepts as its own.
