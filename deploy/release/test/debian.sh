@@ -51,7 +51,8 @@ customize() { # customize <root>
   # A test with many machines can give most of them this Patroni, which setup.sh accepts as its own.
   chroot "$1" python3 -m venv /opt/mirror/patroni
   cp "$patroni" patroni/installed.txt
-  chroot "$1" /opt/mirror/patroni/bin/pip install --quiet --requirement /opt/mirror/patroni/installed.txt
+  # The caller's variables for pip would override pip.conf.
+  env --ignore-environment "$(command -v chroot)" "$1" /opt/mirror/patroni/bin/pip install --quiet --requirement /opt/mirror/patroni/installed.txt
 }
 
 # mmdebstrap calls this script again, with the new root.
