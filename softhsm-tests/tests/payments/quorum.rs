@@ -212,18 +212,21 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
         run_as(&scene, "ben", &["order", "reject", text(&order["id"])])?;
     }
 
-    // From now on, the only coin holds a reserve, and its division needs a block.
+    // From now on, the only coin holds a reserve. Its division needs bitcoind, and would let the withdrawal go on.
     scene.open_channel_from(alice, 1_000_000).await?;
+    scene.bitcoind().process().freeze()?;
     approve(&scene, 1_000_000).await?;
     withdrawal(&scene, &scoped("unwanted"), "approved").await?;
     for _ in 0..2 {
         assert_eq!(shop.ok(CANCEL, json!({ "idempotency_key": "unwanted" })).await?["rule"], "cancelled");
     }
-    scene.unconfirmed_transaction("the division").await?;
-    scene.mine(1).await?;
+    scene.bitcoind().process().thaw()?;
     approve(&scene, 3_000_000).await?;
-    let sent = withdrawal(&scene, &scoped("paid"), "sent").await?;
-    assert_eq!(sent["txid"], scene.unconfirmed_transaction("the withdrawal").await?.compute_txid().to_string());
+    let txid = text(&withdrawal(&scene, &scoped("paid"), "sent").await?["txid"]).parse()?;
+    let is_sent = async || Ok(Probe::Ready(scene.bitcoind().unconfirmed(txid).await?));
+    let sent = scene.wait_for("the withdrawal in the mempool", PROMPT, is_sent).await?;
+    assert!(sent.output.iter().any(|output| output.value.to_sat() == 3_000_000), "{sent:?}");
+    scene.mine(1).await?;
     approve(&scene, 4_000_000).await?;
     withdrawal(&scene, &scoped("too much"), "failed").await?;
 
@@ -257,7 +260,7 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
         ("too much", "FAILED"),
     ] {
         let mut event = Value::Null;
-        // The wallet may have seen the division's block only after the approval.
+        // The wallet may have divided its coin only after the approval.
         while event["withdrawal"].is_null() || (kind == "SENT" && event["kind"] == "EVENT_KIND_WITHDRAWAL_APPROVED") {
             event = events.data().await?["event"].take();
         }
