@@ -38,7 +38,7 @@ pub struct ReachableRouter {
 struct OurChannels {
     /// The confirmations of each peer's oldest channel.
     ages: HashMap<PublicKey, u32>,
-    /// The peer of each short channel id.
+    /// The peer of each public channel. With a private one here, a stranger's reply path could probe for it.
     peers: HashMap<u64, PublicKey>,
 }
 
@@ -69,7 +69,7 @@ impl ReachableRouter {
             let peer = channel.counterparty.node_id;
             let age = ours.ages.entry(peer).or_default();
             *age = channel.confirmations.unwrap_or(0).max(*age);
-            ours.peers.extend(channel.short_channel_id.map(|scid| (scid, peer)));
+            ours.peers.extend(channel.short_channel_id.filter(|_| channel.is_announced).map(|scid| (scid, peer)));
         }
         *self.channels() = ours;
     }
