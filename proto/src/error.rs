@@ -29,7 +29,7 @@ pub enum Error {
     /// The request would create something that exists already.
     #[error("{0}")]
     AlreadyExists(String),
-    /// The service has a bug, or a part of it is broken.
+    /// The service has a bug, or a part of it is broken. This also carries a [`MayBeDone`](crate::doubt::MayBeDone).
     #[error("internal error: {0}")]
     Internal(String),
 }

@@ -4,7 +4,7 @@
 //! - [`roles`]: who may make which call; [`scid`]: short channel ids as text;
 //! - [`shares`]: the parts of the loss bound; [`closing`]: what closes can cost on top of it;
 //! - [`encoded`]: gRPC with messages that stay encoded;
-//! - [`error`]: why a call failed, and what to do;
+//! - [`error`]: why a call failed, and what to do; [`doubt`]: that it may have been carried out before;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay; [`quorum`]: approvers' votes on them;
 //! - [`receipts`]: the signers' word that a payment has arrived; [`fundings`]: that another wallet may fund channels.
@@ -40,6 +40,7 @@ include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 pub mod absence;
 pub mod amounts;
 pub mod closing;
+pub mod doubt;
 pub mod encoded;
 pub mod error;
 pub mod front;

@@ -6,7 +6,7 @@ use prost_types::Timestamp;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::error::Error;
+use crate::{doubt::MayBeDone, error::Error};
 
 #[allow(clippy::all, missing_docs)]
 pub mod v1 {
@@ -57,6 +57,9 @@ pub fn is_peer_unavailable(status: &Status) -> bool {
 fn encode(error: Error, party: &str) -> Status {
     let mut details = ErrorDetails::new();
     let mut metadata = HashMap::new();
+    if let Some(doubt) = MayBeDone::in_error(&error) {
+        metadata.insert(RULE.to_owned(), doubt.rule().to_owned());
+    }
     let (code, reason, message) = match error {
         Error::Refused { rule, why } => {
             let code = match rule.as_str() {
