@@ -2,6 +2,8 @@
 //!
 //! The leader generates every ephemeral key and verifies every act. The front only relays bytes, and gets the keys of
 //! the connection when the peer has proved its identity.
+//!
+//! A front that knew an ephemeral key could pose as any peer, and close all our channels.
 
 use std::{
     net::{IpAddr, SocketAddr},

@@ -1,4 +1,8 @@
 //! The fee of a transaction: the estimate, more as its deadline nears, and enough to replace a rival in the mempool.
+//!
+//! In the last 12 blocks before a deadline, the bid rises with each block, and reaches the signers' highest rate when two
+//! are left. The rise stops at half of the amount, or at the usual fee. Replacing a rival may cost half of the amount, or
+//! all of it in those 12 blocks. A transaction whose coin a more urgent one needs takes that one's rate, six blocks early.
 
 use bitcoin::{Amount, FeeRate, Network, Weight};
 use holdfast_proto::error::Error;

@@ -1,5 +1,40 @@
 //! Random faults in all parts of a whole deployment, under payments and with the default limits. A judge then checks the
 //! books, and that payments went on. Without the minutes that `make chaos` sets, it plays a few fixed faults.
+//!
+//! `make chaos MINUTES=60 SEED=2`, as root, starts three replicas, two signers with a watchtower, two fronts, two bitcoinds
+//! and two Postgres clusters, each in its own network namespace. Two `ldk-node`s pay to, from and through ours, in six
+//! *lanes*. The verdict and a timeline go to `target/tmp/chaos-<seed>.html`. `ONLY=clocks`, `ONLY=stalls` or a text from a
+//! fault's description chooses the faults. `ONLY=none` plays none, and fails on any takeover.
+//!
+//! # The faults
+//!
+//! Half of them overlap. The seed decides their order and length, but not the programs' timing.
+//!
+//! - Any part, or a whole group, is killed, stopped or frozen, vanishes, or loses packets in one direction.
+//! - One thread, a log, a disk, a resolver, or one direction of one link stalls. The run deletes the records of earlier
+//!   hangs, so that the quarantine starts no search.
+//! - A part slows down step by step, until it runs for a fifth of the time.
+//! - The disk of Postgres and etcd fills.
+//! - A clock jumps two hours or three weeks ahead or, except at fronts, 15 minutes back.
+//! - Fees spike up to 400 sat/vB, and mempools fill.
+//!
+//! # The judge
+//!
+//! A run fails if:
+//!
+//! - payments pause for longer than P10 allows, or the node does not report an outage. They may wait for the repair only if
+//!   a whole group is lost, or the leader's or the busy signer's clock is wrong. `make test` allows a minute in place of
+//!   15 seconds, because its machine may be busy;
+//! - a payment ends twice, leaves a final state, or ends differently for payer and payee;
+//! - a channel closes, or a program panics or ends without a fault;
+//! - a replaced leader commits or gets a signature;
+//! - the signers refuse an honest request, or both sign and revoke a commitment.
+//!
+//! The test also plants such violations into the recorded history, and the judge must find them.
+//!
+//! A database that loses commits closes channels, so that fault is played separately. Its judge is a client that believes
+//! every answer: it repeats open requests, and refunds on "failed" or "not found". At the end, its books must equal the
+//! peers'. To judge a release, set `HOLDFAST_OLD_PROGRAMS` to the folder with its programs.
 
 mod client;
 mod exchange;

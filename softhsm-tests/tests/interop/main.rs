@@ -1,6 +1,15 @@
 //! One suite against other Lightning implementations: LND, Core Lightning and Eclair. `make interop` runs it.
 //!
 //! `peer` drives their programs, `stage` puts one beside a deployment, and the other modules are the scenarios.
+//!
+//! Install the peers yourself, and choose with `ONLY=lnd`, `cln` or `eclair`: a missing one fails. Put each on `PATH`, or
+//! name it in `HOLDFAST_LND`, `HOLDFAST_LIGHTNINGD` or `HOLDFAST_ECLAIR`. LND needs `lncli`, and Core Lightning
+//! `bitcoin-cli`. Eclair needs Java 21, and Bitcoin Core 31 with wallet and ZMQ (`HOLDFAST_BITCOIND`). `RESTARTS=8` gives a
+//! quicker run. For `make bench ONLY=others`, LND also needs the build tags `kvdb_postgres` and `kvdb_etcd`, and `etcd` on
+//! `PATH`.
+//!
+//! Holdfast runs as `holdfast init` writes it, with two replicas, two signers, two fronts and a daily allowance of 0. Eclair
+//! runs without its balance thresholds. One test allows 483 HTLCs on both sides, and one fixes the peer's fee estimates.
 
 mod closes;
 mod comparison;

@@ -1,4 +1,7 @@
 //! A measurement, not a test: `cargo test --workspace --test deployments -- --ignored --nocapture ledger_cost`.
+//!
+//! Triggers book payments inside the commit that ends them, so booking adds no round trip. On two busy cores, they take 0.5 ms
+//! for a payment, or 5 to 8 % of the time in commits. That leaves out the leader's check of the ledger.
 
 use std::time::Duration;
 

@@ -1,5 +1,16 @@
 //! Fee rates by purpose: what we bid, and what we demand of peers. They are refreshed in the background, so that nothing
 //! waits for an estimate. docs/explanation/fees.md gives the reasons.
+//!
+//! Our commitments with anchors are rarely published, so they pay only what mempools and peers demand:
+//!
+//! | rule | why |
+//! |---|---|
+//! | two thirds of the estimate for 100 blocks | Core Lightning refuses less than half of that estimate |
+//! | at least 1.25 times the mempool's floor | an LDK peer closes a channel whose rate is below its floor |
+//! | the rate can fall to 25 sat/vB at once, and then at most halves every three hours | a peer's floor can be higher than ours, and a restarted bitcoind forgets its own |
+//! | at most 100 sat/vB, or ten times the floor | Eclair refuses more |
+//! | above 10 sat/vB, the rate at most doubles with each block | an LDK peer closes a channel whose rate is far above its estimate |
+//! | a rise waits until every channel that we have funded stays within the signers' limit on fees | LDK gives all those channels the same rate |
 
 mod reports;
 

@@ -1,4 +1,12 @@
 //! Checks each bitcoind twice a second, and has the others check the blocks that only it has.
+//!
+//! A replica cannot validate transactions. So if only bitcoind A has a new block, the replica submits it to the others:
+//!
+//! - If one of them accepts the block, or all are down or behind, the replica follows it.
+//! - If one is up but the submission fails, the replica warns. It waits until another bitcoind has the block, or A has the
+//!   next one. A longer wait could make a claim miss its deadline.
+//! - If exactly one rejects it, either that one or A may be lying. The replica follows once A is six blocks ahead.
+//! - If several reject it, the replica ignores it.
 
 use std::{
     sync::Arc,

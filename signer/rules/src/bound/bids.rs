@@ -1,5 +1,9 @@
 //! Limits each fee that the watchtower or a rescue chooses.
 //!
+//! To replace a rival in the mempool, the watchtower must outbid it and all its descendants. An attacker can make that cost a
+//! whole output, and pays nothing if the watchtower wins. They can also leave behind many nearly empty channels, whose
+//! closes would burn the reserve.
+//!
 //! A transaction may always pay its *usual fee*: the defended rate, or the market's if that is higher. Only the excess
 //! draws on the watchtower's budget. A thief can choose which outputs share a sweep, so each input adds only its own usual
 //! fee, and never more than its value. A revoked balance adds its whole value once the peer is about to get it.

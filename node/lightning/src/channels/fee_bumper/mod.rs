@@ -5,6 +5,11 @@
 //! what it bids, [`allot`] with which coins, and [`package`] builds its transactions. [`refused`] adds the
 //! commitments that LDK cannot ask for, and [`reorganised`] those that it forgets. [`recall`] moves a coin from one
 //! claim to another, and [`mod@split`] keeps the claims from holding all coins.
+//!
+//! Penalties, and the HTLCs of a peer's commitment, pay out of their own value, and LDK chooses their fee. It first bids the
+//! estimate for 6 blocks, or for 12 if the channel had no HTLCs, but at most half of the value. It then follows a rising
+//! estimate, or else adds 25 % every 15 blocks: at every third in the last 15, and at each in the last three. After an
+//! outage, only the six newest of the missed blocks count.
 
 mod allot;
 mod package;

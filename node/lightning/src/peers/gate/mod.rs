@@ -8,6 +8,20 @@
 //! The gate resumes [`pending_channels`] itself if their peer does not, and fails HTLCs whose [`final_hop`] would panic LDK.
 //! It disconnects a peer that proposes a fee rate below LDK's floor, over which LDK would close the channel. It does the
 //! same for [`peer_errors`] that a new connection fixes.
+//!
+//! LDK force-closes a channel as soon as the peer sends a value that it does not accept. The gate prevents that only where an
+//! honest peer sends such a value and the channel can continue. It cannot undo an update that the peer has signed, because
+//! the peer repeats it on every new connection. So these still close a channel:
+//!
+//! | the peer sends | why the channel closes |
+//! |---|---|
+//! | without anchors, a lower fee rate that is far below the market | nobody could raise that commitment's fee later |
+//! | a rate above our limit, or one that the peer cannot afford | the fee would burn the channel's money |
+//! | an HTLC beyond the channel's limits, or with an expiry that is no block height | the peer has agreed to these limits |
+//! | a closing fee outside the ranges, our limit or the funder's balance, or a dust output to a legacy address | the channel is ending anyway, and that transaction would cost more or not be relayed |
+//! | an error, or that it does not know the channel, unless a cooperative close may be complete | BOLT 1 demands it, and a peer that has lost its data depends on it |
+//! | a wrong signature, preimage, secret, point, HTLC id or commitment number | the two sides no longer agree on the state |
+//! | a message out of turn | BOLT 2 forbids it |
 
 mod claims;
 mod close_again;
