@@ -6,6 +6,9 @@
 //!
 //! A payment runs in rounds. A failure in the current round rules a channel out. An earlier one only makes it less
 //! likely, so nothing that the node remembers can keep it from trying the only way to a payee.
+//!
+//! For example, a payment of 1,000,000 sat meets a channel with too little liquidity. That channel may well carry 400,000 sat,
+//! so the next attempt sends less through it, and the rest another way.
 
 pub mod failure;
 mod lesson;

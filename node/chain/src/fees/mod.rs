@@ -1,5 +1,5 @@
 //! Fee rates by purpose: what we bid, and what we demand of peers. They are refreshed in the background, so that nothing
-//! waits for an estimate. docs/explanation/fees.md gives the reasons.
+//! waits for an estimate. docs/reference/fees.md gives the reasons.
 //!
 //! Our commitments with anchors are rarely published, so they pay only what mempools and peers demand:
 //!

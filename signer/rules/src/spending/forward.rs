@@ -2,6 +2,20 @@
 //!
 //! LDK cannot take an HTLC back once it is in a commitment, so a refusal at that point would hold the whole channel. That
 //! is why the node asks first.
+//!
+//! Suppose that Alice pays Carol through us. Alice's HTLC *covers* Carol's if we can claim at least as much as we can lose.
+//! To steal, a compromised replica must break that cover:
+//!
+//! | the replica tries to | the signer refuses, because |
+//! |---|---|
+//! | pay Carol without Alice's HTLC, use Alice's twice, or cancel it early | more could leave than we can claim. The signer adds up each payment over all channels |
+//! | let both HTLCs expire together | we need time to claim from Alice. Her HTLC must expire at least 40 blocks after Carol's |
+//! | swap Alice's HTLC for one that is about to expire | an HTLC is a cover only if it arrives 40 to 4032 blocks before its expiry |
+//! | let Alice's HTLC expire, and then credit Carol | the cover is gone. An honest node would have closed Carol's channel by then |
+//! | credit Carol without showing the preimage | we could not claim from Alice |
+//! | invent Alice and her channel | a channel that a peer has opened counts only after three confirmations |
+//! | forward a customer's payment to us | money for one of our invoices is ours, and covers nothing |
+//! | ask for an invoice with the hash of a forward | that would turn the cover into income |
 
 use std::collections::BTreeSet;
 
