@@ -5,8 +5,11 @@
 # passed. `interop` names all three peers. With --results, it runs nothing, and only prints the table.
 #
 # Searches are short, and the largest checks run a sample. With BUDGET=full, each check has the defaults of its target.
+# A check then keeps that budget on this commit, unless you set BUDGET=short. A variable such as MINUTES=5 overrides either
+# budget. If the time ends an exhaustive search, the check passes with the note `searches cut short`.
 #
 # Each attempt adds a line to target/extended/COMMIT/NAME.results, so the next call repeats no check that has passed.
+# Delete that folder to start over.
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
