@@ -11,6 +11,7 @@ from system import demand, run, write
 
 HELM = Path(__file__).resolve().parent.parent
 PAGE = HELM.parent.parent / "docs/how-to/kubernetes.md"
+OLDER_NODES = HELM.parent.parent / "docs/reference/older-nodes.md"
 
 
 def describe(release: str, signer: str, shared_guard: bool) -> None:
@@ -31,9 +32,9 @@ def describe(release: str, signer: str, shared_guard: bool) -> None:
     write(f"{release}/machines.toml", text)
 
 
-def block(language: str, words: str) -> str:
+def block(language: str, words: str, page: Path = PAGE) -> str:
     """Returns the page's one block in this language that contains these words."""
-    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", PAGE.read_text()) if words in it]
+    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", page.read_text()) if words in it]
     demand(len(blocks) == 1, f"{len(blocks)} blocks of the page contain {words!r}")
     return blocks[0]
 
@@ -79,7 +80,7 @@ def prepare_upgrade(release: str, helm: Path, alias: str) -> None:
         return
     kept = json.loads(run("helm", "get", "values", release, "--output=json").replace("my node", alias))
     for group, words in ("replicas", "operators.roles"), ("gateways", "pins ="):
-        kept[group]["config"] = block("toml", words) + kept[group]["config"]
+        kept[group]["config"] = block("toml", words, OLDER_NODES) + kept[group]["config"]
     write(f"{release}/values.yaml", json.dumps(kept))
 
 
