@@ -121,6 +121,8 @@ install_everywhere() { # install_everywhere <options of init>
   plan=$(on desk as_operator "holdfast init machines.toml --json $1" | jq -r '.machines[] | .folder + " " + (.commands | join(" && "))')
   while read -r -u 3 folder commands; do
     name=${folder##*/} host=${folder##*/} user=root place=/srv/${folder##*/}
+    # The desk is Ann's computer.
+    [ "$name" != operator-ben ] || continue
     [[ $name != operator-* ]] || host=desk user=operator
     copy desk "/home/operator/$folder" "$host" /srv
     on "$host" quietly runuser --login "$user" --command "cd $place && ln -s /opt/test/*.deb . && $commands"
