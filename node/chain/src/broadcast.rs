@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::{Transaction, Txid};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::{bitcoind::Bitcoind, fleet::Sent};
 
@@ -22,8 +22,14 @@ const LOGGED_AT_MOST: usize = 10_000;
 /// Sends packages of transactions to bitcoind in the background, in order.
 #[derive(Clone)]
 pub struct Outbox {
-    queue: mpsc::UnboundedSender<Vec<Transaction>>,
+    queue: mpsc::UnboundedSender<Job>,
     waiting: Waiting,
+}
+
+enum Job {
+    Send(Vec<Transaction>),
+    /// Somebody waits until the jobs before this one are done.
+    Report(oneshot::Sender<()>),
 }
 
 /// The packages in the queue. LDK hands over the same package at each block and timer, and one copy is enough.
@@ -44,9 +50,9 @@ fn txids(package: &[Transaction]) -> Vec<Txid> {
 impl Outbox {
     /// Calls `sent` for each transaction that bitcoind accepted.
     pub fn start(bitcoind: Arc<Bitcoind>, sent: impl Fn(&Transaction) + Send + Sync + 'static) -> Self {
-        let (queue, packages) = mpsc::unbounded_channel();
+        let (queue, jobs) = mpsc::unbounded_channel();
         let waiting = Waiting::default();
-        tokio::spawn(deliver(bitcoind, packages, waiting.clone(), sent));
+        tokio::spawn(deliver(bitcoind, jobs, waiting.clone(), sent));
         Self { queue, waiting }
     }
 
@@ -54,25 +60,40 @@ impl Outbox {
     pub fn send(&self, package: Vec<Transaction>) {
         if self.waiting.packages().insert(txids(&package)) {
             // Fails only at the end of the process, when the task is gone.
-            let _ = self.queue.send(package);
+            let _ = self.queue.send(Job::Send(package));
         }
+    }
+
+    /// Waits until each package that was sent before this call has had its turn at the bitcoinds.
+    pub async fn flushed(&self) {
+        let (report, done) = oneshot::channel();
+        // Both fail only at the end of the process.
+        let _ = self.queue.send(Job::Report(report));
+        let _ = done.await;
     }
 }
 
 async fn deliver(
     bitcoind: Arc<Bitcoind>,
-    mut packages: mpsc::UnboundedReceiver<Vec<Transaction>>,
+    mut jobs: mpsc::UnboundedReceiver<Job>,
     waiting: Waiting,
     sent: impl Fn(&Transaction),
 ) {
     let (mut logged, mut too_cheap, mut postponed) = (HashSet::new(), TooCheap::default(), VecDeque::new());
     loop {
-        let package = match packages.try_recv().ok().or_else(|| postponed.pop_front()) {
-            Some(package) => package,
-            None => match packages.recv().await {
-                Some(package) => package,
+        let job = match jobs.try_recv().ok().or_else(|| postponed.pop_front().map(Job::Send)) {
+            Some(job) => job,
+            None => match jobs.recv().await {
+                Some(job) => job,
                 None => return,
             },
+        };
+        let package = match job {
+            Job::Send(package) => package,
+            Job::Report(done) => {
+                let _ = done.send(());
+                continue;
+            }
         };
         waiting.packages().remove(&txids(&package));
         if logged.len() > LOGGED_AT_MOST {

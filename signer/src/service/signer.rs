@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, mpsc::SyncSender},
     time::{Duration, SystemTime},
 };
 
@@ -72,6 +72,7 @@ pub struct SignerCore {
     pub(super) restart: Option<(Restart, Rehearsal)>,
     /// Set if it has a watchtower.
     pub(super) defence: OnceLock<Rehearsal>,
+    pub(super) wake_watchtower: OnceLock<Weak<SyncSender<()>>>,
     pub(super) has_watchtower: bool,
     channels: Channels,
     leader: Mutex<Heard>,
@@ -128,6 +129,7 @@ impl SignerCore {
             guard_servers: None,
             restart: None,
             defence: OnceLock::new(),
+            wake_watchtower: OnceLock::new(),
             has_watchtower: false,
             channels: Channels::default(),
             leader: Mutex::default(),

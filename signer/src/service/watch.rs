@@ -7,9 +7,9 @@ use std::{
     io, mem,
     panic::{AssertUnwindSafe, catch_unwind},
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::Ordering,
-        mpsc::{self, Receiver, RecvTimeoutError, Sender},
+        mpsc::{self, Receiver, RecvTimeoutError, SyncSender},
     },
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -49,8 +49,8 @@ const STOP: Duration = Duration::from_secs(2);
 /// The running threads.
 pub struct Watch {
     core: Arc<SignerCore>,
-    /// Dropping these ends the threads.
-    stops: Vec<Sender<Infallible>>,
+    /// A message ends a thread's pause, and dropping these ends the threads.
+    stops: Vec<Arc<SyncSender<()>>>,
     /// Disconnects when all have ended.
     ended: Receiver<Infallible>,
 }
@@ -65,7 +65,7 @@ impl Watch {
         info!(bitcoind = %config.url, reserve, "reading blocks from the signer's own bitcoind");
         let (running, ended) = mpsc::channel();
         let spawn = |name: &'static str, up: &Up, step: Step| {
-            let (stop, stopped) = mpsc::channel();
+            let (stop, stopped) = mpsc::sync_channel(1);
             let (core, up, running) = (Arc::clone(core), up.clone(), running.clone());
             let thread = thread::Builder::new().name(name.into()).spawn(move || {
                 repeat(name, &core, &up, step, &stopped);
@@ -73,7 +73,7 @@ impl Watch {
                 drop(core);
                 drop(running);
             });
-            thread.map(|_| stop).map_err(no_thread)
+            thread.map(|_| Arc::new(stop)).map_err(no_thread)
         };
         let bitcoind = Bitcoind::new(config.clone(), core.network)?;
         let follow = move |core: &SignerCore| {
@@ -82,11 +82,10 @@ impl Watch {
             core.follow(&bitcoind, &tip)
         };
         let mut tower = Watchtower::new(config.clone(), Bitcoind::new(config.clone(), core.network)?);
-        let stops = vec![
-            spawn("chain", &metrics.bitcoind_up, Box::new(follow))?,
-            spawn("watchtower", &metrics.watchtower_up, Box::new(move |core: &SignerCore| tower.step(core)))?,
-        ];
-        Ok(Self { core: Arc::clone(core), stops, ended })
+        let chain = spawn("chain", &metrics.bitcoind_up, Box::new(follow))?;
+        let tower = spawn("watchtower", &metrics.watchtower_up, Box::new(move |core: &SignerCore| tower.step(core)))?;
+        core.wake_watchtower.get_or_init(|| Arc::downgrade(&tower));
+        Ok(Self { core: Arc::clone(core), stops: vec![chain, tower], ended })
     }
 }
 
@@ -103,7 +102,7 @@ impl Drop for Watch {
 /// Returns whether it is done for now.
 type Step = Box<dyn FnMut(&SignerCore) -> Result<bool, Error> + Send>;
 
-fn repeat(part: &str, core: &SignerCore, up: &Up, mut step: Step, stopped: &Receiver<Infallible>) {
+fn repeat(part: &str, core: &SignerCore, up: &Up, mut step: Step, stopped: &Receiver<()>) {
     let outage = Outage::default();
     loop {
         // After a bug, the next block may still be defended.
@@ -125,13 +124,21 @@ fn repeat(part: &str, core: &SignerCore, up: &Up, mut step: Step, stopped: &Rece
                 if matches!(error, Error::Unavailable { .. }) { POLL } else { AFTER_REFUSAL }
             }
         };
-        if stopped.recv_timeout(pause) != Err(RecvTimeoutError::Timeout) {
+        if stopped.recv_timeout(pause) == Err(RecvTimeoutError::Disconnected) {
             return;
         }
     }
 }
 
 impl SignerCore {
+    /// Makes the watchtower ask its bitcoind for a new block now, instead of at its next poll. Never blocks.
+    pub(super) fn announce_block(&self) {
+        if let Some(wake) = self.wake_watchtower.get().and_then(Weak::upgrade) {
+            // Fails if it has been woken already.
+            let _ = wake.try_send(());
+        }
+    }
+
     /// A rescue with the signer's own keys and records.
     pub fn rescue<'a>(&'a self, bitcoind: &'a Bitcoind, scope: Scope) -> Rescue<'a> {
         let Self { network, keys, guard, rules, .. } = self;
@@ -213,6 +220,7 @@ impl Watchtower {
             Some((hash, at)) if hash == tip.hash && at.elapsed() < ROUND => last,
             _ => {
                 on_clean_stack(|| self.round(core))?;
+                core.metrics.watch.watchtower_height.set(tip.height.into());
                 // A quiet round makes only some of the calls that a defence needs.
                 self.forbidden = self.bitcoind.forbidden()?;
                 Some((tip.hash, Instant::now()))

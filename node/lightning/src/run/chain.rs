@@ -19,7 +19,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{catch_up::CatchUp, events::Events, signer_first::SignerFirst};
+use super::{catch_up::CatchUp, events::Events, handled::HandledBlocks, signer_first::SignerFirst};
 use crate::{
     channels::{
         fee_bumper::reorganised,
@@ -153,14 +153,17 @@ impl Listen for Chain {
 }
 
 /// Runs until dropped.
-pub async fn follow(chain: Chain, synced: Synced) {
+pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlocks>) {
     let Synced { bitcoind, source, network, mut headers, tip } = synced;
-    let mut client = SpvClient::new(tip, ChainPoller::new(source, network), &mut headers, &chain);
+    let mut client = SpvClient::new(tip, ChainPoller::new(source.clone(), network), &mut headers, &chain);
     let mut stored = None;
     loop {
         let ours = block_in_place(|| chain.manager.current_best_block());
         if stored.replace(ours) != Some(ours) {
             store_position(&chain, &bitcoind, ours);
+        }
+        if source.is_done_with(ours.block_hash).await {
+            handled.connected(ours.height);
         }
         let _ = timeout(POLL, bitcoind.tip_changed(ours.block_hash)).await;
         match client.poll_best_tip().await {

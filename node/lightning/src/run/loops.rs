@@ -84,7 +84,9 @@ impl Background {
         // These defend money, so they run whatever has crashed.
         tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
         let bitcoind = synced.bitcoind.clone();
-        tasks.spawn(chain::follow(chain, synced));
+        let claims = events.channels.fee_bumper.claims.clone();
+        tasks.spawn(node.handled.clone().follow(claims, chain.queue.clone(), chain.outbox.clone()));
+        tasks.spawn(chain::follow(chain, synced, node.handled.clone()));
         tasks.spawn(node.payments.receiving.clone().cancel_overdue());
         tasks.spawn(node.payments.sending.clone().follow_revocations());
         tasks.spawn(node.payments.sending.accepted.clone().release_ended(node.keys.clone()));
@@ -132,7 +134,8 @@ impl Background {
 async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_messenger: Arc<OnionMessenger>) {
     loop {
         holdfast_ops::progress::beat();
-        block_in_place(|| node.handle_events(&*events, &onion_messenger, || node.hub().flush()));
+        let pass = || node.handle_events(&*events, &onion_messenger, || node.hub().flush());
+        block_in_place(|| node.handled.events.run(pass));
         tokio::select! {
             () = node.manager.get_event_or_persistence_needed_future() => {}
             () = node.monitors.get_update_future() => {}
@@ -233,7 +236,7 @@ async fn tick_claims(node: Arc<LightningNode>, events: Arc<Events>) {
     let (bumper, mut was_low) = (&events.channels.fee_bumper, false);
     loop {
         block_in_place(|| {
-            node.repeat_claims(&events);
+            node.handled.claims.run(|| node.repeat_claims(&events));
             let ReserveState { missing_sat, covered_sat_per_vb, .. } = node.channels.reserve_state();
             if !std::mem::replace(&mut was_low, missing_sat > 0) && was_low {
                 tracing::warn!(missing_sat, covered_sat_per_vb, "the wallet's confirmed coins are below the reserve");

@@ -7,6 +7,7 @@ pub mod catch_up;
 pub mod chain;
 mod conflicts;
 pub mod events;
+mod handled;
 pub(crate) mod listen;
 pub mod loops;
 mod own_thread;
@@ -66,6 +67,7 @@ pub struct LightningNode {
     pub(crate) announcement: Announcement,
     pub(crate) intake: Arc<Intake>,
     pub(crate) features: NodeFeatures,
+    pub(crate) handled: Arc<handled::HandledBlocks>,
 }
 
 /// The key of the signers' newest mark.
@@ -121,6 +123,7 @@ impl LightningNode {
         let channels = self.manager.list_channels();
         info.node_id = self.node_id().to_string();
         info.block_height = count(tip.height);
+        info.handled_block_height = Some(count(self.handled.height()));
         info.block_hash = tip.block_hash.to_string();
         info.peer_count = count(self.hub().peers().len());
         info.channel_count = count(channels.len());

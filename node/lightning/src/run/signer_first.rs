@@ -48,6 +48,12 @@ impl SignerFirst {
         Self { bitcoind, keys, state: Mutex::default(), outage: Outage::default() }
     }
 
+    /// Whether the signer has seen `tip`, or refuses blocks until an operator acts.
+    pub(super) async fn is_done_with(&self, tip: BlockHash) -> bool {
+        let state = self.state.lock().await;
+        state.shown == Some(tip) || state.refused.is_some()
+    }
+
     /// Waits until the signer has seen `tip`, but not for long.
     async fn show(&self, tip: BlockHash) {
         let mut state = self.state.lock().await;

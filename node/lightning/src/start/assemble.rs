@@ -286,6 +286,7 @@ fn node(
         announcement,
         intake: intake.clone(),
         features: features.clone(),
+        handled: Arc::default(),
     })
 }
 

@@ -80,6 +80,7 @@ impl SignerCore {
         revoked::forget_closed(draft);
         places::follow_chain(draft);
         self.guard.listening().saw_blocks(draft);
+        self.announce_block();
         Ok(())
     }
 }
