@@ -2,10 +2,15 @@
 
 use std::process::{Child, Command, Output, Stdio};
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, anyhow};
+use holdfast_local::wait::unanswered;
 use serde_json::Value;
 
 use crate::Scene;
+
+/// The exit codes with which the command says that it got no answer.
+const EX_UNAVAILABLE: i32 = 69;
+const EX_TEMPFAIL: i32 = 75;
 
 impl Scene {
     /// `holdfast` with the operator's certificate, for all replicas. It has no terminal to ask questions on.
@@ -49,6 +54,10 @@ impl Scene {
 /// message.
 pub fn answer(command: Child) -> Result<Value> {
     let Output { status, stdout, stderr } = tokio::task::block_in_place(|| command.wait_with_output())?;
-    ensure!(status.success(), "{status}: {}", String::from_utf8_lossy(&stderr));
-    Ok(serde_json::from_slice(&stdout)?)
+    let failure = || anyhow!("{status}: {}", String::from_utf8_lossy(&stderr));
+    match status.code() {
+        Some(0) => Ok(serde_json::from_slice(&stdout)?),
+        Some(EX_UNAVAILABLE | EX_TEMPFAIL) => Err(unanswered(failure())),
+        _ => Err(failure()),
+    }
 }

@@ -7,11 +7,9 @@ use std::{
 
 use anyhow::{Context, Result};
 use bitcoin::{Address, Amount, Txid, address::NetworkUnchecked, consensus::encode::serialize_hex};
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::Deployment;
 use serde_json::{Value, json};
 use tokio::task::block_in_place;
-
-use crate::PROMPT;
 
 const SCRIPT: &str = include_str!("../../deploy/local/scripts/electrum/cold_wallet.py");
 
@@ -32,8 +30,7 @@ impl Electrum {
     /// Shows it a transaction once the mempool has that, and returns its balance in satoshi.
     pub async fn see(&mut self, deployment: &Deployment, txid: Txid) -> Result<i64> {
         let bitcoind = deployment.bitcoind();
-        let is_sent = async || Ok(Probe::when(bitcoind.mempool().await?.contains(&txid), (), || txid.to_string()));
-        deployment.wait_for("the cold wallet's transaction", PROMPT, is_sent).await?;
+        deployment.explain(bitcoind.has_unconfirmed(&[txid]).await)?;
         Ok(self.ask("add", json!(serialize_hex(&bitcoind.unconfirmed(txid).await?)))?.parse()?)
     }
 

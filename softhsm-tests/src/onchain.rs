@@ -3,8 +3,8 @@
 use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context, Result, ensure};
-use bitcoin::{OutPoint, Transaction, TxOut, Txid};
-use holdfast_local::{Bitcoind, Counterparty, Deployment, Probe, operator::Client};
+use bitcoin::{Address, OutPoint, Transaction, TxOut, Txid};
+use holdfast_local::{Bitcoind, Counterparty, Deployment, Probe, operator::Client, wait::is_unanswered};
 use holdfast_proto::node::v1;
 use ldk_node::lightning_types::payment::{PaymentHash, PaymentPreimage};
 
@@ -126,29 +126,45 @@ impl Scene {
         self.wait_for(what, PROMPT, newest).await
     }
 
+    /// Waits until the mempool has this transaction, and returns it.
+    pub async fn unconfirmed(&self, txid: Txid) -> Result<Transaction> {
+        self.explain(self.bitcoind().has_unconfirmed(&[txid]).await)?;
+        self.explain(self.bitcoind().unconfirmed(txid).await)
+    }
+
+    /// Waits for a transaction in the mempool that pays `address`, and returns it.
+    pub async fn unconfirmed_payment(&self, address: &Address) -> Result<Transaction> {
+        let script = address.script_pubkey();
+        let pays = |tx: &Transaction| tx.output.iter().any(|output| output.script_pubkey == script);
+        self.first_unconfirmed(&format!("a payment to {address}"), pays).await
+    }
+
     /// Waits for a transaction in the mempool that spends `outpoint`, and returns it.
     pub async fn unconfirmed_spender(&self, what: &str, outpoint: OutPoint) -> Result<Transaction> {
-        let spender = async || {
+        self.first_unconfirmed(what, |tx| tx.input.iter().any(|input| input.previous_output == outpoint)).await
+    }
+
+    async fn first_unconfirmed(&self, what: &str, is_it: impl Fn(&Transaction) -> bool) -> Result<Transaction> {
+        let find = async || {
             let mempool = mempool(self.bitcoind()).await?;
-            let found = mempool.iter().find(|tx| tx.input.iter().any(|input| input.previous_output == outpoint));
-            Ok(match found {
-                Some(tx) => Probe::Ready(tx.clone()),
-                None => Probe::Waiting(format!("{} other transactions in the mempool", mempool.len())),
-            })
+            let found = mempool.iter().find(|tx| is_it(tx)).cloned();
+            Ok(Probe::some(found, || format!("{} other transactions in the mempool", mempool.len())))
         };
-        self.wait_for(what, PROMPT, spender).await
+        self.wait_for(what, PROMPT, find).await
     }
 
     /// Mines `step` blocks at a time until the wallet has swept all closed channels, every coin is confirmed, and
     /// `enough` agrees.
     pub async fn mine_until_swept(&self, step: u32, enough: impl Fn(&v1::GetBalanceResponse) -> bool) -> Result<()> {
+        /// More than an HTLC's expiry and the delay of its output together.
+        const MOST_BLOCKS: u32 = 1000;
+        self.mine(step).await?;
         let swept = async || {
-            self.mine(step).await?;
             let balance = self.balance().await?;
             let done = balance.closing_sat == 0 && balance.onchain_pending_sat == 0 && enough(&balance);
             Ok(Probe::when(done, (), || format!("{balance:?}")))
         };
-        self.wait_for("our coins to be in the wallet", PROMPT * 3, swept).await
+        self.mine_until("our coins to be in the wallet", step, MOST_BLOCKS, swept).await
     }
 
     /// The same until a channel's balance has moved to the wallet, for at most `fees_sat`.
@@ -172,8 +188,10 @@ pub async fn mempool(bitcoind: &Bitcoind) -> Result<Vec<Transaction>> {
     let mut all = Vec::new();
     for txid in bitcoind.mempool().await? {
         // It may have been confirmed or replaced since it was listed.
-        if let Ok(tx) = bitcoind.unconfirmed(txid).await {
-            all.push(tx);
+        match bitcoind.unconfirmed(txid).await {
+            Ok(tx) => all.push(tx),
+            Err(error) if is_unanswered(&error) => return Err(error),
+            Err(_) => {}
         }
     }
     Ok(all)

@@ -2,8 +2,8 @@
 
 use std::{fs, path::Path, time::Duration};
 
-use anyhow::{Context, Result, ensure};
-use holdfast_local::Gateway;
+use anyhow::{Context, Result, anyhow, bail};
+use holdfast_local::{Gateway, wait::unanswered};
 use reqwest::{Certificate, Client, Method, RequestBuilder, Response};
 use serde_json::Value;
 use tokio::time::timeout;
@@ -82,8 +82,11 @@ impl Rest {
     /// The last line of an answer that must be a success.
     pub async fn ok(&self, route: &str, body: Value) -> Result<Value> {
         let (status, answer) = self.call(route, body).await?;
-        ensure!(status / 100 == 2, "{route}: {status} {answer}");
-        Ok(answer)
+        match status {
+            200..300 => Ok(answer),
+            503 | 504 => Err(unanswered(anyhow!("{route}: {status} {answer}"))),
+            _ => bail!("{route}: {status} {answer}"),
+        }
     }
 
     pub async fn get(&self, path: &str) -> Result<Value> {

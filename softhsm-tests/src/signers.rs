@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_local::{Deployment, Probe, Signer};
 use holdfast_proto::{
@@ -56,8 +56,8 @@ impl Scene {
             Ok(match asker.ask(signer).await {
                 Err(Error::Refused { rule: by, .. }) if by == rule => Probe::Ready(()),
                 Err(error @ Error::Unavailable { .. }) => Probe::Waiting(error.to_string()),
-                Err(error) => Probe::Hopeless(error.to_string()),
-                Ok(()) => Probe::Hopeless("it signed".into()),
+                Err(error) => bail!("{error}"),
+                Ok(()) => bail!("it signed"),
             })
         })
         .await

@@ -18,13 +18,8 @@ async fn counterparties_pay_each_other_without_holdfast() {
     deployment.bitcoind().pay(&coins).await.unwrap();
     deployment.mine(1).await.unwrap();
 
-    alice.open_channel(bob.node_id(), &bob.address(), 1_000_000, true).await.unwrap();
-    let mempool = async || {
-        let mempool = deployment.bitcoind().mempool().await?;
-        Ok(Probe::when(!mempool.is_empty(), (), || "the mempool is empty".into()))
-    };
-    deployment.wait_for("the funding transaction", Duration::from_secs(30), mempool).await.unwrap();
-    deployment.mine(6).await.unwrap();
+    let id = alice.open_channel(bob.node_id(), &bob.address(), 1_000_000, true).await.unwrap();
+    deployment.bury_funding(alice, |channel| channel.user_channel_id == id).await.unwrap();
     let usable = async || Ok(Probe::when(alice.channels()[0].is_usable, (), || format!("{:?}", alice.channels()[0])));
     deployment.wait_for("the channel", Duration::from_secs(30), usable).await.unwrap();
 

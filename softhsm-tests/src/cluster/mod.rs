@@ -12,7 +12,12 @@ use std::{
 };
 
 use anyhow::{Context, Result, anyhow, ensure};
-use holdfast_local::{Builder, Deployment, Probe, ports::Port, programs::Programs, wait::wait_for};
+use holdfast_local::{
+    Builder, Deployment, Probe,
+    ports::Port,
+    programs::Programs,
+    wait::{unanswered, wait_for},
+};
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -140,9 +145,10 @@ impl Cluster {
         let look = async || {
             tokio::time::sleep(Duration::from_millis(250)).await;
             let asked = self.machines.iter().find(|machine| machine.is_on()).context("all machines are off")?;
-            let list = tokio::task::block_in_place(|| self.members(asked))?;
-            let cluster: Value = serde_json::from_str(&list)?;
-            let members = cluster["members"].as_array().context("no members")?;
+            let list = tokio::task::block_in_place(|| self.members(asked)).map_err(unanswered)?;
+            // Without etcd, Patroni answers with a page of text.
+            let cluster: Value = serde_json::from_str(&list).unwrap_or_default();
+            let Some(members) = cluster["members"].as_array() else { return Ok(Probe::Waiting(list)) };
             let follows = |member: &&Value| member["role"] == "quorum_standby" && member["state"] == "streaming";
             let leader = members.iter().find(|member| member["role"] == "leader" && member["state"] == "running");
             let primary = leader.and_then(|leader| self.machines.iter().position(|one| leader["name"] == one.name));

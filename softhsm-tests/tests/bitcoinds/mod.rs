@@ -3,6 +3,7 @@
 mod broadcasts;
 mod connections;
 mod gossip;
+mod handled;
 mod leadership;
 mod lies;
 mod losses;

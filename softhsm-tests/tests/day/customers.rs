@@ -69,7 +69,7 @@ impl<'a> Customers<'a> {
             let seen = self.withdrawal(preimage.into()).await?;
             Ok(match text(&seen["status"]) {
                 "PAYMENT_STATUS_PENDING" => Probe::when(payee.holds(preimage.into()), (), || seen.to_string()),
-                _ => Probe::Hopeless(seen.to_string()),
+                _ => anyhow::bail!("{seen}"),
             })
         };
         wait_for("a withdrawal to reach its payee", 2 * PROMPT, arrives).await?;

@@ -88,7 +88,7 @@ impl Load<'_> {
         let has_paid = |side| self.succeeded.borrow().iter().any(|(payer, began)| *payer == side && *began > now);
         wait_for(&format!("payments after {restarts} restarts"), SOON, async || {
             if self.stage.channels().await?.is_empty() {
-                return Ok(Probe::Hopeless("the channel has closed".into()));
+                anyhow::bail!("the channel has closed");
             }
             let lacking = [Side::Ours, Side::Theirs].into_iter().find(|side| !has_paid(*side));
             Ok(lacking.map_or(Probe::Ready(()), |side| Probe::Waiting(format!("no payment of {side:?}"))))

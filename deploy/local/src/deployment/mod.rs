@@ -1,5 +1,6 @@
 //! A whole deployment on one machine, from an empty folder.
 
+mod blocks;
 mod builder;
 pub mod gateway;
 pub mod haproxy;
@@ -44,7 +45,7 @@ use crate::{
     replica::Replica,
     signer::{Custody, Signer},
     softhsm::SoftHsm,
-    wait::{Probe, wait_for},
+    wait::{Probe, is_unanswered, unanswered, wait_for},
     web,
 };
 
@@ -217,8 +218,8 @@ impl Deployment {
     /// Pays a coin into the watchtower's reserve, and mines a block.
     pub async fn fill_reserve(&self, amount: Amount) -> Result<()> {
         let address: bitcoin::Address<_> = self.signer().run(&["reserve", "address"])?.trim().parse()?;
-        self.bitcoind.pay(&[(address.require_network(bitcoin::Network::Regtest)?, amount)]).await?;
-        self.mine(1).await
+        let txid = self.bitcoind.pay(&[(address.require_network(bitcoin::Network::Regtest)?, amount)]).await?;
+        self.confirm(&[txid]).await
     }
 
     pub fn replicas(&self) -> &[Replica] {
@@ -268,38 +269,6 @@ impl Deployment {
         self.explain(wait_for(what, deadline, probe).await)
     }
 
-    /// Mines blocks, and waits until our node and all counterparties have seen them.
-    pub async fn mine(&self, blocks: u32) -> Result<()> {
-        self.bitcoind.mine(blocks).await?;
-        self.synced().await
-    }
-
-    /// Waits until our node and all counterparties have seen bitcoind's tip.
-    pub async fn synced(&self) -> Result<()> {
-        let height = self.bitcoind.height().await?;
-        try_join_all(self.counterparties.iter().map(Counterparty::sync)).await?;
-        self.wait_for("all nodes to see the tip", CATCH_UP, async || {
-            for counterparty in self.counterparties.iter().filter(|counterparty| counterparty.is_running()) {
-                let seen = counterparty.node().status().current_best_block.height;
-                if seen < height {
-                    return Ok(Probe::Waiting(format!("{} is at {seen} of {height}", counterparty.name())));
-                }
-            }
-            if self.holdfast.is_some() {
-                let ask = async |mut client: Client| client.get_info(v1::GetInfoRequest {}).await;
-                let seen = self
-                    .operator()
-                    .ask("the node's height", Duration::from_secs(10), ask)
-                    .await?
-                    .block_height
-                    .unsigned_abs();
-                return Ok(Probe::when(seen >= height, (), || format!("our node is at {seen} of {height}")));
-            }
-            Ok(Probe::Ready(()))
-        })
-        .await
-    }
-
     /// Pays `coins` outputs of `each` to our node and to every counterparty, and mines a block.
     pub async fn fund_all(&self, coins: usize, each: Amount) -> Result<()> {
         let mut payments = Vec::new();
@@ -314,8 +283,7 @@ impl Deployment {
             let address = answer.address.parse::<bitcoin::Address<_>>()?.require_network(bitcoin::Network::Regtest)?;
             payments.push((address, each));
         }
-        self.bitcoind.pay(&payments).await?;
-        self.mine(1).await
+        self.confirm(&[self.bitcoind.pay(&payments).await?]).await
     }
 
     /// Adds the last lines of every log to an error, and keeps the deployment's folder.
@@ -329,7 +297,8 @@ impl Deployment {
             let without = self.settings.differences.without.iter();
             let without: String =
                 without.map(|(what, why)| format!("the node runs without {what:?}: {why}\n")).collect();
-            anyhow!("{error:#}\n{without}the last lines of each log:\n{}", processes.collect::<String>())
+            let told = anyhow!("{error:#}\n{without}the last lines of each log:\n{}", processes.collect::<String>());
+            if is_unanswered(&error) { unanswered(told) } else { told }
         })
     }
 

@@ -11,6 +11,7 @@ use holdfast_proto::node::{
     signed,
     v1::{self, PaymentStatus},
 };
+use ldk_node::ChannelDetails;
 
 use crate::{
     counterparty::Counterparty,
@@ -133,6 +134,7 @@ impl Deployment {
     /// Our node opens an announced channel. Both sides can use it when this returns.
     pub async fn open_channel_to(&self, counterparty: &Counterparty, capacity_sat: u64) -> Result<()> {
         let before = self.channels().await?.len();
+        let theirs = counterparty.channels();
         let (_, mut client) = self.leader().await?;
         let request = v1::OpenChannelRequest {
             node_id: counterparty.node_id().to_string(),
@@ -142,7 +144,9 @@ impl Deployment {
             ..Default::default()
         };
         self.explain(client.open_channel(request).await.map_err(Into::into))?;
-        self.confirm_channel(before + 1).await
+        let is_new = |channel: &ChannelDetails| theirs.iter().all(|old| old.user_channel_id != channel.user_channel_id);
+        self.bury_funding(counterparty, is_new).await?;
+        self.channels_usable(before + 1).await
     }
 
     /// The counterparty opens an announced channel with our node. Both sides can use it when this returns.
@@ -154,8 +158,9 @@ impl Deployment {
         let (leader, _) = self.leader().await?;
         self.explain(self.connect_to(counterparty.node_id(), counterparty.address()).await)?;
         let node_id = self.node_id().await?;
-        counterparty.open_channel(node_id, &leader.peer_address(), capacity_sat, true).await?;
-        self.confirm_channel(before + 1).await
+        let id = counterparty.open_channel(node_id, &leader.peer_address(), capacity_sat, true).await?;
+        self.bury_funding(counterparty, |channel| channel.user_channel_id == id).await?;
+        self.channels_usable(before + 1).await
     }
 
     /// One counterparty opens an announced channel with another. Our node learns about it from gossip.
@@ -166,7 +171,7 @@ impl Deployment {
         capacity_sat: u64,
     ) -> Result<()> {
         let id = one.open_channel(other.node_id(), &other.address(), capacity_sat, true).await?;
-        self.bury_funding().await?;
+        self.bury_funding(one, |channel| channel.user_channel_id == id).await?;
         // LDK drops a policy that arrives before it has announced the channel itself, and routes need both. Each side
         // sends its policy again after six blocks.
         let has_both = |node: &Counterparty| {
@@ -185,20 +190,17 @@ impl Deployment {
         .await
     }
 
-    /// Confirms a funding transaction, and waits until both sides can use all channels.
-    async fn confirm_channel(&self, channels: usize) -> Result<()> {
-        self.bury_funding().await?;
-        self.channels_usable(channels).await
-    }
-
-    /// Waits for a funding transaction and mines six blocks, after which the channel is announced.
-    async fn bury_funding(&self) -> Result<()> {
-        self.wait_for("a funding transaction in the mempool", NETWORK, async || {
-            let mempool = self.bitcoind().mempool().await?;
-            Ok(Probe::when(!mempool.is_empty(), (), || "the mempool is empty".into()))
-        })
-        .await?;
-        self.mine(6).await
+    /// Waits for the funding transaction of one of `node`'s channels, and gives it the six confirmations after which the
+    /// channel is announced.
+    pub async fn bury_funding(&self, node: &Counterparty, is_it: impl Fn(&ChannelDetails) -> bool) -> Result<()> {
+        let funding = async || {
+            let funding = node.channels().into_iter().find(&is_it).and_then(|channel| channel.funding_txo);
+            Ok(Probe::some(funding, || format!("{:?}", node.events().last())))
+        };
+        let funding =
+            self.wait_for(&format!("{} to know the channel's funding", node.name()), NETWORK, funding).await?;
+        self.explain(self.bitcoind().confirm(&[funding.txid]).await)?;
+        self.mine(5).await
     }
 
     /// Waits until our node has `count` channels and both sides can use all of them.

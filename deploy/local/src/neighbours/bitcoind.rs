@@ -23,7 +23,7 @@ use bitcoin::{
 use futures::future::try_join_all;
 use lightning_block_sync::{
     http::{HttpEndpoint, JsonResponse},
-    rpc::RpcClient,
+    rpc::{RpcClient, RpcError},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -33,12 +33,14 @@ use crate::{
     host::Host,
     ports::Port,
     process::{Launch, Process},
-    wait::{Probe, wait_for},
+    wait::{Probe, unanswered, wait_for},
 };
 
 const NETWORK: Network = Network::Regtest;
 const RPC_USER: &str = "holdfast";
 const START: Duration = Duration::from_secs(60);
+/// Enough for a node to sign a transaction and to broadcast it, on a busy machine.
+const BROADCAST: Duration = Duration::from_secs(60);
 /// Confirmations that a coinbase needs before it can be spent (consensus).
 const MATURITY: u32 = 100;
 
@@ -214,6 +216,27 @@ impl Bitcoind {
         Ok(serde_json::from_value(self.rpc("getrawmempool", &[]).await?)?)
     }
 
+    /// Waits until the mempool has all these transactions.
+    pub async fn has_unconfirmed(&self, txids: &[Txid]) -> Result<()> {
+        wait_for("transactions to reach the mempool", BROADCAST, async || {
+            let mempool = self.mempool().await?;
+            let missing: Vec<_> = txids.iter().filter(|txid| !mempool.contains(txid)).collect();
+            Ok(Probe::when(missing.is_empty(), (), || format!("it lacks {missing:?}")))
+        })
+        .await
+    }
+
+    /// Waits until the mempool has these transactions, and mines one block, which must contain them all.
+    pub async fn confirm(&self, txids: &[Txid]) -> Result<()> {
+        self.has_unconfirmed(txids).await?;
+        let height = self.height().await? + 1;
+        self.mine(1).await?;
+        let mined = self.transactions_in_block(height).await?;
+        let missing: Vec<_> = txids.iter().filter(|txid| !mined.contains(txid)).collect();
+        ensure!(missing.is_empty(), "block {height} lacks {missing:?}");
+        Ok(())
+    }
+
     /// Replaces the newest `blocks` blocks with one more than that, all empty. Their transactions are in the mempool
     /// again, except those whose lock time the new chain has not reached.
     pub async fn reorganise(&self, blocks: u32) -> Result<()> {
@@ -286,6 +309,7 @@ impl Bitcoind {
         let credentials = BASE64_STANDARD.encode(format!("{RPC_USER}:{}", self.password));
         let endpoint = HttpEndpoint::for_host(self.host.ip().to_string()).with_port(self.rpc_port());
         let answer = RpcClient::new(&credentials, endpoint).call_method::<Json>(method, parameters).await;
+        let answer = answer.map_err(|error| if is_verdict(&error) { error.into() } else { unanswered(error) });
         Ok(answer.with_context(|| format!("bitcoind's {method}"))?.0)
     }
 
@@ -303,6 +327,12 @@ impl Bitcoind {
         }
         Ok(())
     }
+}
+
+/// Whether bitcoind has answered the call itself with an error.
+fn is_verdict(error: &std::io::Error) -> bool {
+    const RPC_IN_WARMUP: i64 = -28;
+    error.get_ref().and_then(|inner| inner.downcast_ref::<RpcError>()).is_some_and(|error| error.code != RPC_IN_WARMUP)
 }
 
 /// A key and its coins. Every payment creates one change output.

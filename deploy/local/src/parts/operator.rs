@@ -89,16 +89,21 @@ impl Operator {
 
     /// Asks every replica once whether it leads.
     pub async fn find_leader(&self) -> Result<Probe<(usize, Client)>> {
+        Ok(self.leaders_info().await.map(|(index, _)| (index, self.replica(index))))
+    }
+
+    /// Asks every replica once, and returns the index and the answer of the one that leads.
+    pub(crate) async fn leaders_info(&self) -> Probe<(usize, v1::GetInfoResponse)> {
         let mut seen = Vec::new();
         for (index, (name, client)) in self.replicas.iter().enumerate() {
             match timeout(ANSWER, client.clone().get_info(v1::GetInfoRequest {})).await {
-                Ok(Ok(info)) if info.get_ref().leading => return Ok(Probe::Ready((index, client.clone()))),
+                Ok(Ok(info)) if info.get_ref().leading => return Probe::Ready((index, info.into_inner())),
                 Ok(Ok(info)) => seen.push(format!("{name} stands by in term {}", info.get_ref().term)),
                 Ok(Err(status)) => seen.push(format!("{name}: {}", Error::from(status))),
                 Err(_) => seen.push(format!("{name} does not answer")),
             }
         }
-        Ok(Probe::Waiting(seen.join(", ")))
+        Probe::Waiting(seen.join(", "))
     }
 
     /// Waits for a leader. Returns its index and its API.

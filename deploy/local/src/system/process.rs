@@ -12,10 +12,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, Result, anyhow, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use rustix::process::{Pid, Signal};
 
-use crate::wait::{Probe, wait_for};
+use crate::wait::{Probe, unanswered, wait_for};
 
 /// A program with its arguments, its log and, while it runs, its process.
 pub struct Process {
@@ -137,10 +137,9 @@ impl Process {
     /// Waits until `probe` says that the program is ready. Stops waiting if the program ends.
     pub async fn ready(&self, deadline: Duration, mut probe: impl AsyncFnMut() -> Result<Probe<()>>) -> Result<()> {
         wait_for(&format!("{} to be ready", self.name), deadline, async || {
-            if !self.is_running() {
-                return Ok(Probe::Hopeless(format!("it ended:\n{}", self.log_tail(10))));
-            }
-            probe().await
+            ensure!(self.is_running(), "it ended:\n{}", self.log_tail(10));
+            // A program that is starting promises nothing yet.
+            probe().await.map_err(unanswered)
         })
         .await
     }
@@ -148,7 +147,7 @@ impl Process {
     /// Waits until the log has a line with `text`, and returns the newest. A program writes its log a moment after it acts.
     pub async fn logged(&self, text: &str, deadline: Duration) -> Result<String> {
         wait_for(&format!("{} to log `{text}`", self.name), deadline, async || {
-            let log = fs::read_to_string(&self.log)?;
+            let log = String::from_utf8_lossy(&fs::read(&self.log)?).into_owned();
             let line = log.lines().rfind(|line| line.contains(text));
             Ok(line.map_or_else(|| Probe::Waiting(self.log_tail(3)), |line| Probe::Ready(line.to_owned())))
         })

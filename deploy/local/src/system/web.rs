@@ -9,7 +9,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::wait::Probe;
+use crate::wait::{Probe, unanswered};
 
 /// An HTTP response.
 #[derive(Debug)]
@@ -43,7 +43,7 @@ pub(crate) async fn send(address: &str, request: &str, deadline: Duration) -> Re
         anyhow::Ok(answer)
     };
     let answer = timeout(deadline, exchange).await.with_context(|| format!("no answer within {deadline:?}"))??;
-    let (head, body) = answer.split_once("\r\n\r\n").context("not an HTTP answer")?;
+    let (head, body) = answer.split_once("\r\n\r\n").context("no whole HTTP answer").map_err(unanswered)?;
     let status = head.split(' ').nth(1).and_then(|code| code.parse().ok()).context("no HTTP status")?;
     Ok(Answer { status, body: body.to_owned() })
 }

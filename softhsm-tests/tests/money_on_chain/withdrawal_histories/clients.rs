@@ -109,7 +109,7 @@ impl<'a> Clients<'a> {
                 Code::InvalidArgument | Code::FailedPrecondition => Probe::Ready(Answer::Refused(message)),
                 Code::Internal if message.contains("may be sent") => Probe::Ready(Answer::MayBeSent(message)),
                 Code::Unavailable => Probe::Waiting(message),
-                _ => Probe::Hopeless(answer.to_string()),
+                _ => anyhow::bail!("{answer}"),
             })
         })
         .await

@@ -20,7 +20,7 @@ use super::{TorNetwork, private_folder, process, replaced};
 use crate::{
     ports::Port,
     process::Process,
-    wait::{Probe, wait_for},
+    wait::{Probe, unanswered, wait_for},
 };
 
 /// Written for real machines.
@@ -139,7 +139,8 @@ impl Tor {
 
     async fn reach(&self, other: &Self) -> Result<()> {
         let (socks, onion) = (self.socks(), other.onion()?);
-        let connect = async || Ok(Probe::Ready(Socks5Stream::connect(socks.as_str(), onion.as_str()).await?));
+        let connect =
+            async || Socks5Stream::connect(socks.as_str(), onion.as_str()).await.map(Probe::Ready).map_err(unanswered);
         wait_for(&format!("{} to reach {}", self.name, other.name), REACH, connect).await.map(drop)
     }
 

@@ -136,12 +136,11 @@ impl TorNetwork {
     async fn wait_for_consensus(&self) -> Result<()> {
         let agreed = wait_for("a consensus of the Tor network", CONSENSUS, async || {
             for relay in &self.relays {
-                if !relay.process.is_running() {
-                    return Ok(Probe::Hopeless(format!("{} ended:\n{}", relay.name, relay.process.log_tail(5))));
-                }
+                anyhow::ensure!(relay.process.is_running(), "{} ended:\n{}", relay.name, relay.process.log_tail(5));
             }
             for authority in &self.relays[..AUTHORITIES] {
-                let consensus = fs::read_to_string(authority.home.join("cached-microdesc-consensus"))?;
+                let consensus =
+                    fs::read_to_string(authority.home.join("cached-microdesc-consensus")).unwrap_or_default();
                 let running = consensus.lines().filter(|line| line.starts_with("s ") && line.contains(" Running "));
                 let running = running.count();
                 if running < self.relays.len() {

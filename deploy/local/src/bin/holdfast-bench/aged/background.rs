@@ -127,10 +127,7 @@ async fn deposit(network: &Network<'_>, mut client: Client) -> Result<()> {
     let address = client.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
     let (address, payer) = (address.parse::<Address<_>>()?.assume_checked(), network.payer().node());
     let txid = spawn_blocking(move || payer.onchain_payment().send_to_address(&address, DEPOSIT_SAT, None)).await??;
-    let deployment = network.deployment;
-    let is_sent = async || deployment.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
-    deployment.wait_for("the deposit in the mempool", DEADLINE, is_sent).await?;
-    deployment.mine(1).await
+    network.deployment.confirm(&[txid]).await
 }
 
 async fn blocks(network: &Network<'_>) -> Result<()> {
