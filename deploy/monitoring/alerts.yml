@@ -59,7 +59,8 @@ groups:
         annotations:
           summary: The leader cannot reach {{ $labels.part }}
           description: >-
-            Payments pause, and those in flight have deadlines. The status page and /readyz say
+            {{ if eq $labels.part "bitcoind" }}Lightning payments continue, but the node cannot claim them on
+            chain{{ else }}Payments pause{{ end }}, and those in flight have deadlines. The status page and /readyz say
             why.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
             blocks.{{ end }}
       - alert: HoldfastBitcoindDown
@@ -373,8 +374,8 @@ groups:
         annotations:
           summary: The signer refused a request under rule {{ $labels.rule }}
           description: >-
-            An operator may have asked for more than a limit allows. Otherwise a replica is broken or hijacked. The signer's log
-            says which replica asked, and why it was refused.
+            An operator may have asked for more than a limit allows, and a recovery causes lost-channel. Otherwise a replica is
+            broken or hijacked. The signer's log says which replica asked, and why it was refused.
       - alert: HoldfastOrderNotApproved
         expr: >-
           sum by (instance) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule="quorum"}[10m]) > 0

@@ -363,8 +363,8 @@ tests:
             exp_annotations:
               summary: The leader cannot reach bitcoind
               description: >-
-                Payments pause, and those in flight have deadlines. The status page and /readyz say why. The first HTLC
-                expires in 90 blocks.
+                Lightning payments continue, but the node cannot claim them on chain, and those in flight have deadlines.
+                The status page and /readyz say why. The first HTLC expires in 90 blocks.
 
   - name: no block for two hours, and a replica that started later
     interval: 1m
