@@ -61,6 +61,10 @@ END
 
 prepare_node mine 'node.peers.listen = "127.0.0.1:9735"
 
+gateways = ["localhost"]
+gateway.replicas.endpoints = ["127.0.0.1:9736", "127.0.0.1:9746"]
+signer.daily_orders_sat.gateway = 100000
+
 [signer.custody]
 backend = "pkcs11"
 pkcs11 = { module = "/usr/lib/softhsm/libsofthsm2.so", token = "pkcs11:token=holdfast", pin_file = "pin" }'
