@@ -5,6 +5,7 @@
 
 pub mod cli;
 pub mod cluster;
+pub mod coins;
 pub mod electrum;
 mod last_check;
 pub mod ledger;

@@ -17,7 +17,11 @@ async fn p7_losing_either_bitcoind_delays_no_block_and_no_broadcast_for_long() {
     scene.fund_all(4, Amount::from_sat(1_000_000)).await.unwrap();
     let (leader, _) = scene.leader().await.unwrap();
     let address = scene.ok(&["address"])["address"].as_str().unwrap().to_owned();
-    let block = async || scene.mine(1).await.unwrap();
+    // The promise is the leader's. The watchtower has a bitcoind of its own.
+    let block = async || {
+        scene.bitcoind().mine(1).await.unwrap();
+        scene.leader_synced().await.unwrap();
+    };
     let broadcast = async || {
         let sent = scene.ok(&["wallet", "send", &address, "10000sat", "--fee-rate", "2"]);
         in_mempool(&scene, scene.bitcoind(), sent["txid"].as_str().unwrap().parse().unwrap()).await;

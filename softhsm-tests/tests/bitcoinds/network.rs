@@ -51,8 +51,8 @@ impl Network {
     /// Waits until the client's tip has the height of the miner's.
     pub async fn follows(&self, client: &chain::Bitcoind) {
         let followed = async || {
-            let (ours, theirs) = (client.height().await?, self.bitcoind().height().await?);
-            Ok(Probe::when(ours == theirs, (), || format!("{ours} of {theirs}: {:?}", client.status())))
+            let (ours, theirs) = (client.height().await.ok(), self.bitcoind().height().await?);
+            Ok(Probe::when(ours == Some(theirs), (), || format!("{ours:?} of {theirs}: {:?}", client.status())))
         };
         self.wait_for("the client to follow the chain", PROMPT, followed).await.unwrap();
     }

@@ -48,12 +48,12 @@ pub async fn open(exchange: &Exchange<'_>, peers: &[Counterparty], size: Size) -
         try_join_all(peers.iter().map(open)).await?;
         let are_sent = async || {
             let mempool = bitcoind.mempool().await?;
-            let mut fundings = 0;
-            for txid in mempool {
-                let outputs = bitcoind.unconfirmed(txid).await?.output;
-                fundings += outputs.iter().filter(|output| output.value.to_sat() == CHANNEL_SAT).count();
-            }
-            Ok(Probe::when(fundings == peers.len(), (), || format!("{fundings} of them in round {round}")))
+            let is_sent = |peer: &&Counterparty| {
+                let mut fundings = peer.channels().into_iter().filter_map(|channel| channel.funding_txo);
+                fundings.any(|funding| mempool.contains(&funding.txid))
+            };
+            let late: Vec<_> = peers.iter().filter(|peer| !is_sent(peer)).map(Counterparty::name).collect();
+            Ok(Probe::when(late.is_empty(), (), || format!("none with {late:?} in round {round}")))
         };
         exchange.around.wait_for("the fundings", 2 * PROMPT, are_sent).await?;
         bitcoind.mine(1).await?;

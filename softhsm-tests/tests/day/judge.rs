@@ -7,6 +7,7 @@ use bitcoin::Address;
 use holdfast_local::{Counterparty, Probe};
 use holdfast_softhsm_tests::{
     PROMPT,
+    coins::scan,
     rest::{number, text},
     signers::check_journal,
 };
@@ -84,7 +85,7 @@ pub async fn fee_sat(exchange: &Exchange<'_>, txid: &str) -> Result<u64> {
 /// Blocks pay each address once.
 pub async fn payouts(exchange: &Exchange<'_>, addresses: &[Address]) -> Result<()> {
     let descriptors: Vec<_> = addresses.iter().map(|address| format!("addr({address})")).collect();
-    let scan = exchange.around.bitcoind().rpc("scantxoutset", &[json!("start"), json!(descriptors)]).await?;
+    let scan = scan(exchange.around.bitcoind(), json!(descriptors)).await?;
     let coins = scan["unspents"].as_array().context("a list of coins")?;
     for address in addresses {
         let theirs = coins.iter().filter(|coin| coin["scriptPubKey"] == address.script_pubkey().to_hex_string());
@@ -99,8 +100,10 @@ pub async fn watchtower(exchange: &Exchange<'_>) -> Result<()> {
     let (signer, tip) = (&exchange.machines.signer, f64::from(exchange.around.bitcoind().height().await?));
     let follows = async || {
         let is_up = signer.metric("holdfast_signer_watchtower_up").await? == 1.0;
-        let height = signer.metric("holdfast_signer_chain_height").await?;
-        Ok(Probe::when(is_up && height == tip, (), || format!("up: {is_up}, at block {height} of {tip}")))
+        let read = signer.metric("holdfast_signer_chain_height").await?;
+        let acted = signer.metric("holdfast_signer_watchtower_height").await?;
+        let seen = || format!("up: {is_up}, has read block {read} of {tip}, and acted on {acted}");
+        Ok(Probe::when(is_up && [read, acted] == [tip; 2], (), seen))
     };
     exchange.around.wait_for("the watchtower", 2 * PROMPT, follows).await?;
     let published = signer.metric("holdfast_signer_watchtower_transactions_total").await?;

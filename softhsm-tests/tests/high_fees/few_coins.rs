@@ -1,9 +1,8 @@
 //! The claims of HTLCs get their fees from a wallet with few coins.
 
-use bitcoin::{Transaction, Txid, consensus::encode::serialize_hex};
-use holdfast_local::Probe;
+use bitcoin::{Txid, consensus::encode::serialize_hex};
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
+    Scene,
     onchain::{outpoint, output_of},
 };
 use serde_json::json;
@@ -55,7 +54,7 @@ async fn p9_more_claims_than_coins_are_all_funded_and_hold_up_no_withdrawal() {
     }
     metric(&scene, "holdfast_claims_underfunded", |claims| claims == 0.0).await.unwrap();
     let sent = scene.ok(&["wallet", "send", CUSTOMER, "50000000sat"]);
-    broadcast(&scene, sent["txid"].as_str().unwrap().parse().unwrap()).await;
+    scene.unconfirmed(sent["txid"].as_str().unwrap().parse().unwrap()).await.unwrap();
 
     scene.mine(1).await.unwrap();
     a_bump_outbids_a_payee_who_fills_the_cluster(&scene).await;
@@ -68,7 +67,7 @@ async fn a_bump_outbids_a_payee_who_fills_the_cluster(scene: &Scene) {
     };
     // This takes both large coins, so later withdrawals need its change.
     let payee = senders_address();
-    let mut last = broadcast(scene, send(&payee.to_string(), "60000000sat", "first")).await;
+    let mut last = scene.unconfirmed(send(&payee.to_string(), "60000000sat", "first")).await.unwrap();
     for sat in (0..64).map(|hops| 60_000_000 - hops * 1000) {
         last = spend((output_of(&last, sat), sat), &payee, 1000);
         if scene.bitcoind().rpc("sendrawtransaction", &[json!(serialize_hex(&last))]).await.is_err() {
@@ -81,15 +80,10 @@ async fn a_bump_outbids_a_payee_who_fills_the_cluster(scene: &Scene) {
     assert!(refused.contains("change-unconfirmed"), "{refused}");
     let command = refused.split('`').nth(1).unwrap().replace("RATE", "100");
     let bumped = scene.ok(&command.split(' ').skip(1).collect::<Vec<_>>());
-    let replacement = broadcast(scene, bumped["txid"].as_str().unwrap().parse().unwrap()).await;
+    let replacement = scene.unconfirmed(bumped["txid"].as_str().unwrap().parse().unwrap()).await.unwrap();
     assert_eq!(send(&payee.to_string(), "60000000sat", "first"), replacement.compute_txid());
     scene.mine(1).await.unwrap();
-    broadcast(scene, send(CUSTOMER, "11000000sat", "next")).await;
-}
-
-async fn broadcast(scene: &Scene, txid: Txid) -> Transaction {
-    let has_arrived = async || scene.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
-    scene.wait_for("the broadcast", PROMPT, has_arrived).await.unwrap()
+    scene.unconfirmed(send(CUSTOMER, "11000000sat", "next")).await.unwrap();
 }
 
 async fn one_channel_and_one_coin() -> Scene {

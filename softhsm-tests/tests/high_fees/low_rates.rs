@@ -1,9 +1,9 @@
 //! Channels, closes and withdrawals whose fee rates come from before a spike.
 
 use holdfast_local::{Probe, Protection, market::Market};
-use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
+use holdfast_softhsm_tests::{Scene, onchain::outpoint};
 
-use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until_spent};
+use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until, mine_until_spent};
 
 /// LDK closes a channel whose rate is below our demand for 144 blocks.
 #[tokio::test(flavor = "multi_thread")]
@@ -63,11 +63,10 @@ async fn p7_a_day_of_full_mempools_closes_no_channel_and_loses_no_transaction() 
 
     market.calm(1).await.unwrap();
     let confirmed = async || {
-        market.mine(1).await?;
         let balance = scene.balance().await?;
         Ok(Probe::when(balance.onchain_pending_sat == 0, (), || format!("{balance:?}")))
     };
-    scene.wait_for("the withdrawal to confirm", PROMPT, confirmed).await.unwrap();
+    mine_until(&scene, &mut market, "the withdrawal to confirm", confirmed).await.unwrap();
     for peer in [alice, bob] {
         peer.resume().await.unwrap();
     }

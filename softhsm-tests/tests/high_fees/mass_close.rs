@@ -12,7 +12,8 @@ use holdfast_softhsm_tests::{
     onchain::{ANCHOR_SAT, outpoint},
 };
 
-use super::{CUSTOMER, builder, deposit, fund};
+use super::{CUSTOMER, builder, deposit, fund, mine_until};
+use crate::money_on_chain::LONGEST_EXPIRY;
 
 /// Each channel has room for one such HTLC: ldk-node takes a tenth of a channel at a time.
 const OUTGOING_SAT: u64 = 390_000;
@@ -39,13 +40,11 @@ async fn p6_in_a_spike_ten_force_closes_and_a_penalty_confirm_in_time_while_part
     let withdraw = ["wallet", "send", CUSTOMER, "40000000sat"];
     assert!(scene.fails(&withdraw).contains("reserve-unconfirmed"));
     let divided = async || {
-        market.mine(1).await?;
-        scene.synced().await?;
         let balance = scene.balance().await?;
         let is_divided = scene.utxos().await?.iter().any(|coin| coin.amount_sat == balance.onchain_reserve_sat);
         Ok(Probe::when(is_divided && balance.onchain_pending_sat == 0, (), || format!("{balance:?}")))
     };
-    scene.wait_for("the reserve in a coin of its own", PROMPT, divided).await.unwrap();
+    mine_until(&scene, &mut market, "the reserve in a coin of its own", divided).await.unwrap();
     for _ in 0..3 {
         scene.ok(&withdraw);
     }
@@ -66,19 +65,18 @@ async fn p6_in_a_spike_ten_force_closes_and_a_penalty_confirm_in_time_while_part
     scene.take_over().await.unwrap();
 
     let mut judge = Judge::new(&closing, &breach, since);
-    let all_claimed = async || {
+    while !judge.is_done() {
+        assert!(judge.height < since + LONGEST_EXPIRY, "not all claims have confirmed: {judge:?}");
         // Timeouts have to wait for their expiry.
-        market.mine(1).await?;
-        market.pass(if judge.only_timeouts_are_left() && judge.height >= since + 12 { 7 } else { 0 }).await?;
-        scene.synced().await?;
-        judge.read(&scene).await?;
+        market.mine(1).await.unwrap();
+        market.pass(if judge.only_timeouts_are_left() && judge.height >= since + 12 { 7 } else { 0 }).await.unwrap();
+        scene.synced().await.unwrap();
+        judge.read(&scene).await.unwrap();
         if judge.height == since + 12 {
-            scene.take_over().await?;
-            has_our_new_rate(&scene, carol).await?;
+            scene.take_over().await.unwrap();
+            has_our_new_rate(&scene, carol).await.unwrap();
         }
-        Ok(Probe::when(judge.is_done(), (), || format!("{judge:?}")))
-    };
-    scene.wait_for("all claims to confirm", PROMPT * 10, all_claimed).await.unwrap();
+    }
     println!("the latest claim had {} blocks to spare", judge.least_blocks_to_spare);
     assert!(judge.least_blocks_to_spare > 0, "{judge:?}");
     assert!(market.floors().await.unwrap().iter().all(|floor| *floor > 90.0), "the spike must last until the end");
@@ -88,13 +86,12 @@ async fn p6_in_a_spike_ten_force_closes_and_a_penalty_confirm_in_time_while_part
     market.settle().await.unwrap();
     scene.synced().await.unwrap();
     scene.channels_usable(2).await.unwrap();
+    // After the empty blocks, its estimate for the next block needs some full ones.
     let paid = async || {
-        // After the empty blocks, its estimate for the next block needs some full ones.
-        market.mine(1).await?;
-        scene.synced().await?;
-        scene.receive(carol, 1_000_000).await.map(Probe::Ready)
+        let paid = scene.receive(carol, 1_000_000).await;
+        Ok(paid.map_or_else(|error| Probe::Waiting(format!("{error:#}")), Probe::Ready))
     };
-    scene.wait_for("a payment in the spike", PROMPT * 4, paid).await.unwrap();
+    mine_until(&scene, &mut market, "a payment in the spike", paid).await.unwrap();
     assert_eq!(carol.closed(), [""; 0]);
     market.calm(2).await.unwrap();
     scene.mine_until_swept(24, |_| true).await.unwrap();
@@ -128,17 +125,20 @@ async fn open_all(scene: &Scene) -> Result<()> {
             let peer = format!("{}@{}", peer.node_id(), peer.address());
             let opened = scene.ok(&["channel", "open", &peer, "4000000sat", "--announce"]);
             let txid = outpoint(opened["funding_outpoint"].as_str().context("a funding")?)?.txid;
-            let sent = async || Ok(Probe::Ready(scene.bitcoind().unconfirmed(txid).await?));
-            scene.wait_for("our funding", PROMPT, sent).await?;
+            scene.unconfirmed(txid).await?;
         }
         scene.mine(1).await?;
     }
     for peer in [alice, alice, alice, alice, alice, bob, carol] {
         scene.connect_to(peer.node_id(), peer.address()).await?;
-        peer.open_channel(us, &address, 1_000_000, true).await?;
-        scene.unconfirmed_transaction("the peer's funding").await?;
+        let id = peer.open_channel(us, &address, 1_000_000, true).await?;
+        let is_built = async || {
+            let channel = peer.channels().into_iter().find(|channel| channel.user_channel_id == id);
+            Ok(Probe::some(channel.context("the peer's channel has closed")?.funding_txo, || "it has none".into()))
+        };
+        let funding = scene.wait_for("the peer's funding", PROMPT, is_built).await?;
         // Or ldk-node spends the same coin again.
-        scene.mine(1).await?;
+        scene.confirm(&[funding.txid]).await?;
     }
     scene.mine(6).await?;
     scene.channels_usable(13).await

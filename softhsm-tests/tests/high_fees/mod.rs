@@ -8,8 +8,8 @@ mod mass_close;
 mod parallel;
 mod reserve;
 
-use anyhow::{Context, Result};
-use bitcoin::{Address, Amount, Network, OutPoint};
+use anyhow::{Context, Result, ensure};
+use bitcoin::{Address, Amount, Network, OutPoint, Txid};
 use holdfast_local::{Builder, Counterparty, Deployment, Probe, market::Market, web};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
@@ -21,9 +21,9 @@ fn builder(peers: &[&str]) -> Builder {
 }
 
 /// Sends one coin to our wallet. Mine a block to confirm it.
-async fn deposit(scene: &Scene, sat: u64) -> Result<()> {
+async fn deposit(scene: &Scene, sat: u64) -> Result<Txid> {
     let address: Address<_> = scene.ok(&["address"])["address"].as_str().context("an address")?.parse()?;
-    scene.bitcoind().pay(&[(address.require_network(Network::Regtest)?, Amount::from_sat(sat))]).await.map(drop)
+    scene.bitcoind().pay(&[(address.require_network(Network::Regtest)?, Amount::from_sat(sat))]).await
 }
 
 /// Gives a peer coins for its channels and its own reserve. Mine a block to confirm them.
@@ -32,14 +32,27 @@ async fn fund(scene: &Scene, peer: &Counterparty) -> Result<()> {
     scene.bitcoind().pay(&vec![coin; 8]).await.map(drop)
 }
 
-/// Mines one block at a time, and lets the leader answer each, until a block spends `outpoint`.
-async fn mine_until_spent(scene: &Scene, market: &mut Market<'_>, outpoint: OutPoint) -> Result<()> {
-    let spent = async || {
+/// Mines the market's blocks one at a time, and lets the leader answer each, until `probe` is ready. Fails after a day.
+async fn mine_until(
+    scene: &Scene,
+    market: &mut Market<'_>,
+    what: &str,
+    mut probe: impl AsyncFnMut() -> Result<Probe<()>>,
+) -> Result<()> {
+    let mut blocks = 0;
+    loop {
         market.mine(1).await?;
         scene.synced().await?;
-        Ok(Probe::when(!scene.bitcoind().is_unspent(outpoint).await?, (), || format!("{outpoint} is unspent")))
-    };
-    scene.wait_for("a block to spend an output", PROMPT * 2, spent).await
+        blocks += 1;
+        let Probe::Waiting(seen) = probe().await? else { return Ok(()) };
+        ensure!(blocks < 144, "mined {blocks} blocks for {what}; last seen: {seen}");
+    }
+}
+
+/// The same until a block spends `outpoint`.
+async fn mine_until_spent(scene: &Scene, market: &mut Market<'_>, outpoint: OutPoint) -> Result<()> {
+    let spent = async || Ok(Probe::when(!scene.bitcoind().is_unspent(outpoint).await?, (), || "it is unspent".into()));
+    mine_until(scene, market, &format!("a spend of {outpoint}"), spent).await
 }
 
 /// Waits until a metric of the leader is as `wanted`.

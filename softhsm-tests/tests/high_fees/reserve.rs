@@ -40,8 +40,8 @@ async fn p6_with_too_small_a_reserve_a_close_bids_what_it_can_and_raises_an_alar
         scene.open_channel_to(scene.alice(), 2_000_000).await.unwrap();
     }
     scene.alice().halt().await.unwrap();
-    scene.ok(&["wallet", "send-all", CUSTOMER]);
-    scene.unconfirmed_transaction("the withdrawal").await.unwrap();
+    let sent = scene.ok(&["wallet", "send-all", CUSTOMER]);
+    scene.unconfirmed(sent["txid"].as_str().unwrap().parse().unwrap()).await.unwrap();
     let mut market = Market::open(&scene, 60).await.unwrap();
     knows_price(&scene, 60.0).await.unwrap();
     scene.synced().await.unwrap();
@@ -60,11 +60,8 @@ async fn p6_with_too_small_a_reserve_a_close_bids_what_it_can_and_raises_an_alar
     assert!(scene.utxos().await.unwrap().iter().all(|coin| coin.reserved), "the claims must bid all that we have");
 
     // The remedy of the alert: one more coin, which both closes have to share.
-    let before = scene.bitcoind().mempool().await.unwrap();
-    deposit(&scene, 200_000).await.unwrap();
-    let mut new = scene.bitcoind().mempool().await.unwrap();
-    new.retain(|txid| !before.contains(txid));
-    market.mine_with(&[scene.bitcoind().unconfirmed(new[0]).await.unwrap()]).await.unwrap();
+    let remedy = deposit(&scene, 200_000).await.unwrap();
+    market.mine_with(&[scene.bitcoind().unconfirmed(remedy).await.unwrap()]).await.unwrap();
     for funding in fundings {
         mine_until_spent(&scene, &mut market, funding).await.unwrap();
     }

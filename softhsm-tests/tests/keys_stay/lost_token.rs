@@ -1,11 +1,11 @@
 //! The signer's token is gone: the signer reports that, creates no new keys, and works again when the token is back.
 
-use std::{fs, time::Duration};
+use std::fs;
 
 use anyhow::{Context, Result};
 use bitcoin::Amount;
-use holdfast_local::{Deployment, Probe, wait::wait_for, web};
-use holdfast_softhsm_tests::Scene;
+use holdfast_local::{Deployment, Probe, web};
+use holdfast_softhsm_tests::{PROMPT, Scene, rest::text};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p8_a_missing_token_is_not_treated_as_empty() {
@@ -18,20 +18,17 @@ async fn p8_a_missing_token_is_not_treated_as_empty() {
 
     let signer = scene.signer().process();
     signer.start().unwrap();
-    // It may end with an error or stay unready. It must not become ready or create keys.
+    // It must end with an error, and neither become ready nor create keys.
     let refused = async || {
         let ready = web::get(&scene.signer().health(), "/readyz").await.is_ok_and(|answer| answer.status == 200);
         assert!(!ready, "the signer is ready without its token");
         Ok(Probe::when(!signer.is_running(), (), || "it is still running".into()))
     };
-    let ended = wait_for("the signer to end", Duration::from_secs(5), refused).await;
-    if ended.is_ok() {
-        assert!(!signer.exited().unwrap().unwrap().success());
-    }
+    scene.wait_for("the signer to end", PROMPT, refused).await.unwrap();
+    assert!(!signer.exited().unwrap().unwrap().success());
     let said = signer.log_tail(5);
     assert!(said.contains("token"), "the log must name the token: {said}");
     assert_eq!(fs::read_dir(tokens).unwrap().count(), 0, "the signer must not create a token");
-    signer.kill().unwrap();
 
     fs::remove_dir(tokens).unwrap();
     scene.token().plug_in().unwrap();
@@ -51,8 +48,8 @@ async fn a_pause_stops_withdrawals_and_a_pulled_token_does_not() -> Result<()> {
 
     scene.token().pull()?;
     asker.ask(scene.signer()).await.expect_err("the node key is in the token");
-    scene.ok(&["wallet", "send", &address, "50000sat", "--fee-rate", "2"]);
-    scene.unconfirmed_transaction("the withdrawal").await?;
+    let sent = scene.ok(&["wallet", "send", &address, "50000sat", "--fee-rate", "2"]);
+    scene.unconfirmed(text(&sent["txid"]).parse()?).await?;
 
     scene.ok(&["signer", "pause"]);
     let refusal = scene.fails(&["wallet", "send", &address, "60000sat", "--fee-rate", "2"]);

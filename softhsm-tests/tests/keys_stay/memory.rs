@@ -7,6 +7,7 @@ use std::{
     os::unix::fs::FileExt,
     path::Path,
     process::Command,
+    time::Instant,
 };
 
 use bitcoin::{Network, bip32::Xpriv, secp256k1::Secp256k1};
@@ -24,8 +25,10 @@ async fn p1_keys_stay() {
     assert!(rustix::process::geteuid().is_root(), "reading the memory of other programs needs root");
     let builder = holdfast_local::Deployment::builder().fronts(1).counterparties(&["alice", "bob"]).durable(false);
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
-    let stream = scene.stream().await.unwrap();
-    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    let mut stream = scene.stream().await.unwrap();
+    for _ in 0..5 {
+        stream.settles_after(&scene, Instant::now()).await.unwrap();
+    }
     stream.finish(&scene).await.unwrap();
 
     let pid = |process: &holdfast_local::process::Process| process.pid().unwrap();

@@ -109,14 +109,9 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
             scene.take_over().await.unwrap();
             // Both were in the mempool, so one block may have confirmed the breach and our justice. Then mine no other
             // block, or the next reorganisation would not reach it.
-            let punished = async || {
-                if !scene.bitcoind().is_unspent(offered).await? {
-                    return Ok(Probe::Ready(()));
-                }
-                scene.mine(1).await?;
-                Ok(Probe::Waiting("the output is unspent".into()))
-            };
-            scene.wait_for("justice again", PROMPT, punished).await.unwrap();
+            let punished =
+                async || Ok(Probe::when(!scene.bitcoind().is_unspent(offered).await?, (), || "it is unspent".into()));
+            scene.mine_until("justice again", 1, 24, punished).await.unwrap();
             scene.mine(SIX - 1).await.unwrap();
             scene.bitcoind().reorganise(SIX).await.unwrap();
             scene.synced().await.unwrap();

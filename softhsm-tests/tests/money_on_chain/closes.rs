@@ -2,7 +2,7 @@
 
 use holdfast_local::Probe;
 use holdfast_proto::node::v1::{self, LedgerEntryKind as Kind};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 
 /// More than the `to_self_delay` of either side.
 const TO_SELF_DELAY: u32 = 150;
@@ -18,7 +18,7 @@ async fn p6_our_force_close_pays_out_even_if_the_leader_dies() {
     let (leader, _) = scene.leader().await.unwrap();
     scene.force_close(&channel).await.unwrap();
     leader.kill().unwrap();
-    swept(&scene, &funds).await;
+    swept(&scene, &channel, &funds).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -26,9 +26,10 @@ async fn p6_a_force_close_by_the_peer_pays_out() {
     let scene = Scene::with_channels().await.unwrap();
     let funds = scene.balance().await.unwrap();
     let (alice, node_id) = (scene.alice(), scene.node_id().await.unwrap());
+    let channel = scene.channel_with(alice).await.unwrap();
     scene.hold_ours(alice, DUST_SAT).await.unwrap();
     alice.close_channel(alice.channels()[0].user_channel_id, node_id, true).await.unwrap();
-    swept(&scene, &funds).await;
+    swept(&scene, &channel, &funds).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -45,11 +46,10 @@ async fn p6_a_cooperative_close_pays_out_without_delay() {
         let request = v1::CloseChannelRequest { channel_id: channel.channel_id.clone(), ..Default::default() };
         client.close_channel(request).await.unwrap();
     }
-    let closes = async || {
-        let mempool = scene.bitcoind().mempool().await?;
-        Ok(Probe::when(mempool.len() == channels.len(), mempool.clone(), || format!("{mempool:?}")))
-    };
-    scene.wait_for("a closing transaction for each channel", PROMPT, closes).await.unwrap();
+    for channel in &channels {
+        scene.unconfirmed_spender("the close", outpoint(&channel.funding_outpoint).unwrap()).await.unwrap();
+    }
+    assert_eq!(scene.bitcoind().mempool().await.unwrap().len(), channels.len());
     scene.mine(6).await.unwrap();
 
     // After a force-close we would still have to wait for `to_self_delay`.
@@ -73,9 +73,9 @@ async fn p6_a_cooperative_close_pays_out_without_delay() {
 }
 
 /// Mines until the force-closed channel's balance is in the wallet.
-async fn swept(scene: &Scene, before: &v1::GetBalanceResponse) {
+async fn swept(scene: &Scene, channel: &v1::Channel, before: &v1::GetBalanceResponse) {
     const FEES_SAT: i64 = 30_000;
-    scene.unconfirmed_transaction("the commitment").await.unwrap();
+    scene.unconfirmed_spender("the commitment", outpoint(&channel.funding_outpoint).unwrap()).await.unwrap();
     scene.mine(6).await.unwrap();
     scene.mine(TO_SELF_DELAY).await.unwrap();
     scene.mine_until_recovered(1, before, FEES_SAT).await.unwrap();

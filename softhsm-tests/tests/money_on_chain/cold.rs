@@ -45,8 +45,9 @@ async fn a_cold_wallet_funds_channels_and_gets_closes_and_the_excess() -> Result
     assert!(closed_sat > CAPACITY_SAT - 10_000, "{closing:?}");
 
     scene.fund_all(1, Amount::from_sat(50_000_000)).await?;
-    let excess = scene.unconfirmed_transaction("the excess").await?;
-    let excess_sat = paid_sat(&excess, &cold.ask("address", json!(1))?);
+    let next = cold.ask("address", json!(1))?;
+    let excess = scene.unconfirmed_payment(&next.parse::<Address<_>>()?.assume_checked()).await?;
+    let excess_sat = paid_sat(&excess, &next);
     scene.mine(6).await?;
     let balance = scene.balance().await?;
     assert!(
@@ -59,8 +60,8 @@ async fn a_cold_wallet_funds_channels_and_gets_closes_and_the_excess() -> Result
     assert_eq!(entries.change_msat(LedgerEntryKind::Lost), 0);
     assert_eq!(scene.ok(&["funding", "list"])["fundings"], json!([]));
     // More than the allowance, so its order pays.
-    scene.ok(&["wallet", "send", &own, "3000000sat"]);
-    assert_eq!(paid_sat(&scene.unconfirmed_transaction("the transfer").await?, &own), 3_000_000);
+    let sent = scene.ok(&["wallet", "send", &own, "3000000sat"]);
+    assert_eq!(paid_sat(&scene.unconfirmed(text(&sent["txid"]).parse()?).await?, &own), 3_000_000);
     Ok(())
 }
 
@@ -99,9 +100,9 @@ async fn a_funding_that_is_double_spent_in_a_reorganisation_leaves_nothing_behin
         let (id, outputs) = open(&scene, SMALL_SAT);
         let (psbt, own) = (cold.pay(&outputs, FEE_SAT)?, cold.ask("address", json!(11))?);
         let rival = cold.pay(&json!([[own, 2 * SMALL_SAT]]), FEE_SAT)?;
-        scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
+        let verified = scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
         scene.ok(&["funding", "publish", &id, &save(&scene, &cold.sign(&psbt)?)?]);
-        scene.unconfirmed_transaction("the funding").await?;
+        scene.unconfirmed(text(&verified["txid"]).parse()?).await?;
         scene.mine(depth).await?;
         lists(&scene, 0).await?;
         assert_eq!(scene.entries().await?.change_msat(LedgerEntryKind::Funding), 2 * SMALL_SAT * 1000);
@@ -131,9 +132,9 @@ async fn a_funding_that_confirms_again_after_its_channels_have_closed_comes_back
     let before = scene.balance().await?;
     let (id, outputs) = open(&scene, SMALL_SAT);
     let psbt = cold.pay(&outputs, FEE_SAT)?;
-    scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
+    let verified = scene.ok(&["funding", "verify", &id, &save(&scene, &psbt)?]);
     scene.ok(&["funding", "publish", &id, &save(&scene, &cold.sign(&psbt)?)?]);
-    scene.unconfirmed_transaction("the funding").await?;
+    scene.unconfirmed(text(&verified["txid"]).parse()?).await?;
     scene.mine(6).await?;
     scene.channels_usable(2).await?;
     lists(&scene, 0).await?;
@@ -174,8 +175,7 @@ async fn a_funding_that_the_cold_wallet_has_sent_can_be_published_after_a_reorga
     scene.bitcoind().forget_mempool().await?;
     scene.mine(1).await?;
     scene.ok(&["funding", "publish", &id, &save(&scene, &signed)?]);
-    assert_eq!(txid, scene.unconfirmed_transaction("the funding").await?.compute_txid().to_string());
-    scene.mine(1).await?;
+    scene.confirm(&[text(&txid).parse()?]).await?;
     lists(&scene, 0).await
 }
 
@@ -276,8 +276,10 @@ async fn lnds_calls_open_four_more(scene: &Scene, cold: &mut Electrum) -> Result
     let batch = rest.ok("POST /v1/channels/batch", json!({ "channels": channels, "sat_per_vbyte": 3 })).await?;
     let [first, second] = [0usize, 1].map(|at| &batch["pending_channels"][at]);
     assert!(first["txid"] == second["txid"] && first["output_index"] != second["output_index"], "{batch}");
-    let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() == 3, (), String::new));
-    scene.wait_for("three funding transactions", PROMPT, are_sent).await?;
+    for channel in scene.channels().await? {
+        scene.unconfirmed(outpoint(&channel.funding_outpoint)?.txid).await?;
+    }
+    assert_eq!(scene.bitcoind().mempool().await?.len(), 3);
     cold.see(scene, bitcoin::consensus::deserialize::<Transaction>(&signed)?.compute_txid()).await
 }
 

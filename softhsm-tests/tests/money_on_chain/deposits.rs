@@ -1,8 +1,6 @@
 //! Each step of a deposit causes one event, whichever replica leads: seen, mined, confirmed, and undone by a
 //! reorganisation.
 
-use std::process::{Command, Stdio};
-
 use bitcoin::{Address, Amount};
 use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1;
@@ -66,27 +64,24 @@ async fn p2_p3_each_step_of_a_deposit_causes_one_event_through_takeovers_and_a_r
 
 /// Waits until the event log has exactly the events in `story`.
 async fn tells(scene: &Scene, story: &[String]) -> Vec<Value> {
-    let told = scene.wait_for("the deposit's events", PROMPT, async || {
-        let events = deposits(scene);
-        let told: Vec<String> = events.iter().map(short).collect();
-        assert!(told.len() <= story.len() && told[..] == story[..told.len()], "events are {told:?}, must be {story:?}");
-        Ok(Probe::when(told == story, events, || format!("{told:?}")))
-    });
-    told.await.unwrap()
+    let database = scene.postgres().client().await.unwrap();
+    let are_stored = async || {
+        let stored = database.query("SELECT FROM holdfast.events WHERE topic = 'deposit'", &[]).await?.len();
+        Ok(Probe::when(stored >= story.len(), stored, || format!("{stored} of {story:?}")))
+    };
+    let events = deposits(scene, scene.wait_for("the deposit's events", PROMPT, are_stored).await.unwrap());
+    assert_eq!(events.iter().map(short).collect::<Vec<_>>(), story);
+    events
 }
 
 fn short(event: &Value) -> String {
     format!("{} {}", event["event"].as_str().unwrap(), event["subject"]["confirmations"])
 }
 
-/// All events of deposits. `holdfast watch` never ends, so `timeout` ends it after two seconds.
-fn deposits(scene: &Scene) -> Vec<Value> {
-    let read = || {
-        let watch = scene.holdfast(&["--json", "watch", "--from", "oldest", "--topic", "deposit"]);
-        let mut command = Command::new("timeout");
-        command.arg("2").arg(watch.get_program()).args(watch.get_args()).stdin(Stdio::null()).output().unwrap()
-    };
-    let output = tokio::task::block_in_place(read);
+/// The oldest `count` events of deposits.
+fn deposits(scene: &Scene, count: usize) -> Vec<Value> {
+    let output = scene.cli(&["watch", "--from", "oldest", "--topic", "deposit", "--count", &count.to_string()]);
+    assert!(output.status.success(), "{output:?}");
     let lines = String::from_utf8(output.stdout).unwrap();
     let lines = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     lines.filter(|line| !line["event"].is_null()).collect()

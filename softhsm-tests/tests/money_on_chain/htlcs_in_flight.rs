@@ -9,6 +9,8 @@ use holdfast_softhsm_tests::{
     onchain::{ANCHOR_SAT, Ledger, mempool, outpoint, output_of},
 };
 
+use super::LONGEST_EXPIRY;
+
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_force_closes_with_htlcs_in_flight_pay_out_on_anchor_channels() {
     force_closes_with_htlcs_pay_out(true).await;
@@ -71,6 +73,8 @@ async fn force_closes_with_htlcs_pay_out(anchors: bool) {
     let lost_to_bob = scene.hold(alice, bob, 22_000).await.unwrap();
     let lost_to_alice = scene.hold(bob, alice, 32_000).await.unwrap();
     scene.in_flight(4).await.unwrap();
+    let htlcs = scene.channels().await.unwrap().into_iter().flat_map(|channel| channel.htlcs);
+    let last_expiry = htlcs.map(|htlc| htlc.expiry_height.unsigned_abs()).max().unwrap();
 
     // The next leader continues the close. Each side answers a close with its own commitment, so it hears of it late.
     alice.halt().await.unwrap();
@@ -108,17 +112,13 @@ async fn force_closes_with_htlcs_pay_out(anchors: bool) {
     // The other HTLCs expire. Meanwhile the delayed outputs mature and are swept.
     let lost_ours = output_of(&ours, lost_to_alice.amount_sat);
     let lost_theirs = output_of(&theirs, lost_to_bob.amount_sat);
-    let mut killed = false;
-    let timed_out = async || {
-        scene.mine(8).await?;
+    let timed_out = async |least: usize| {
         let left = [scene.bitcoind().is_unspent(lost_ours).await?, scene.bitcoind().is_unspent(lost_theirs).await?];
-        let done = left.map(|left| !left);
-        if done.contains(&true) && !std::mem::replace(&mut killed, true) {
-            scene.take_over().await?;
-        }
-        Ok(Probe::when(done == [true; 2], (), || format!("{done:?}")))
+        Ok(Probe::when(left.iter().filter(|left| !**left).count() >= least, (), || format!("unspent: {left:?}")))
     };
-    scene.wait_for("our HTLC-timeouts", PROMPT * 4, timed_out).await.unwrap();
+    scene.mine_until("our first HTLC-timeout", 8, LONGEST_EXPIRY, async || timed_out(1).await).await.unwrap();
+    scene.take_over().await.unwrap();
+    scene.mine_until("our second HTLC-timeout", 8, LONGEST_EXPIRY, async || timed_out(2).await).await.unwrap();
     scene.mine_until_swept(8, |balance| balance.lightning_sat == 0).await.unwrap();
     // The peers take longer to claim theirs.
     let theirs_to_take = [
@@ -127,16 +127,11 @@ async fn force_closes_with_htlcs_pay_out(anchors: bool) {
         output_of(&theirs, claimed_by_bob.amount_sat),
         output_of(&theirs, lost_to_alice.amount_sat + 1),
     ];
-    let all_taken = async || {
-        scene.mine(1).await?;
-        for output in theirs_to_take {
-            if scene.bitcoind().is_unspent(output).await? {
-                return Ok(Probe::Waiting(format!("{output} is unspent")));
-            }
-        }
-        Ok(Probe::Ready(()))
-    };
-    scene.wait_for("the peers' claims", PROMPT * 2, all_taken).await.unwrap();
+    scene.mine((last_expiry + 1).saturating_sub(scene.bitcoind().height().await.unwrap())).await.unwrap();
+    for output in theirs_to_take {
+        scene.see_spent("a peer's claim", output).await.unwrap();
+    }
+    scene.synced().await.unwrap();
 
     let after = scene.balance().await.unwrap();
     let coins = scene.utxos().await.unwrap();

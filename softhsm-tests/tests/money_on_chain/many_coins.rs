@@ -2,8 +2,12 @@
 
 use anyhow::{Context, Result};
 use bitcoin::{Address, Amount, Network, ScriptBuf};
-use holdfast_local::Deployment;
-use holdfast_softhsm_tests::{Scene, add_to_configuration, rest::Rest};
+use holdfast_local::{Deployment, Probe};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene, add_to_configuration,
+    onchain::outpoint,
+    rest::{Rest, text},
+};
 use serde_json::json;
 
 /// Confirms `count` deposits. A PSBT has the whole transaction of each coin, so these stay small.
@@ -29,7 +33,7 @@ async fn p2_small_coins_fund_a_channel_once_they_are_merged() {
     assert_eq!(scene.balance().await.unwrap().onchain_spendable_sat, 5_050_000);
 
     let merged = scene.ok(&merge);
-    let tx = scene.unconfirmed_transaction("the consolidation").await.unwrap();
+    let tx = scene.unconfirmed(text(&merged["txid"]).parse().unwrap()).await.unwrap();
     assert_eq!((tx.input.len(), tx.output[0].value.to_sat()), (100, 300_000 - 13_684));
     let unordered = scene.signer().metric("fees_today_sat").await.unwrap();
     assert_eq!(unordered, Some(0.0), "the order pays the fee");
@@ -38,11 +42,17 @@ async fn p2_small_coins_fund_a_channel_once_they_are_merged() {
     add_to_configuration(scene.replicas()[0].configuration(), "[wallet]\nconsolidate_up_to_sat_per_vb = 5\n").unwrap();
     scene.restart_replicas().await.unwrap();
     assert_eq!(scene.ok(&merge), merged);
-    assert_eq!(scene.unconfirmed_transaction("the node's own consolidation").await.unwrap().input.len(), 500);
+    let is_built = async || {
+        let merged = scene.utxos().await?.into_iter().find(|coin| coin.block_height.is_none());
+        Ok(Probe::some(merged, || "all coins are confirmed".into()))
+    };
+    let coin = scene.wait_for("the node's own consolidation", PROMPT, is_built).await.unwrap();
+    assert_eq!(scene.unconfirmed(outpoint(&coin.outpoint).unwrap().txid).await.unwrap().input.len(), 500);
     scene.mine(1).await.unwrap();
 
     let opened = scene.ok(&["channel", "open", &peer, "1300000sat"]);
-    assert!(scene.unconfirmed_transaction("the funding").await.unwrap().input.len() <= 2);
+    let funding = outpoint(text(&opened["funding_outpoint"])).unwrap();
+    assert!(scene.unconfirmed(funding.txid).await.unwrap().input.len() <= 2);
     let refused = scene.fails(&["channel", "close", opened["channel_id"].as_str().unwrap()]);
     assert!(refused.contains("not ready yet"), "{refused}");
     scene.mine(6).await.unwrap();
@@ -59,7 +69,7 @@ async fn p4_a_thousand_payees_of_a_spreadsheet_are_paid_at_the_quoted_fee() {
     std::fs::write(&file, format!("\u{feff}Address;Amount (BTC)\r\n{}", rows.concat())).unwrap();
     let [quote, sent] = ["quote", "send-many"]
         .map(|verb| scene.ok(&["wallet", verb, "--csv", file.to_str().unwrap(), "--fee-rate", "2"]));
-    let tx = scene.unconfirmed_transaction("the batch").await.unwrap();
+    let tx = scene.unconfirmed(text(&sent["txid"]).parse().unwrap()).await.unwrap();
     let paid = tx.output.iter().filter(|output| output.script_pubkey == payee(output.value.to_sat()).script_pubkey());
     assert_eq!(paid.count(), 1000);
     let fee_sat = 12_000_000 - tx.output.iter().map(|output| output.value.to_sat()).sum::<u64>();

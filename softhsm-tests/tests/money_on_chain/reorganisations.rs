@@ -5,10 +5,11 @@ use bitcoin::{Amount, OutPoint, Transaction};
 use holdfast_local::{Counterparty, Deployment, Probe, Protection};
 use holdfast_proto::node::v1::{self, LedgerEntryKind as Kind, PaymentStatus};
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
-    onchain::{ANCHOR_SAT, Ledger, mempool, outpoint, output_of},
+    Scene,
+    onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
 
+use super::LONGEST_EXPIRY;
 use crate::payments::hold_invoices::status;
 
 const SIX: u32 = 6;
@@ -64,12 +65,8 @@ async fn reorganised(anchors: bool, kind: Htlc) {
         announce: true,
         ..Default::default()
     };
-    client.open_channel(request).await.unwrap();
-    let pending = async || {
-        let mempool = scene.bitcoind().mempool().await?;
-        Ok(Probe::when(mempool.len() == 1, (), || format!("{mempool:?}")))
-    };
-    scene.wait_for("the funding transaction", PROMPT, pending).await.unwrap();
+    let opened = client.open_channel(request).await.unwrap().into_inner();
+    scene.unconfirmed(outpoint(&opened.funding_outpoint).unwrap().txid).await.unwrap();
     scene.mine(SIX - 1).await.unwrap();
     reorganise(&scene).await.unwrap();
     scene.mine(SIX).await.unwrap();
@@ -173,19 +170,18 @@ async fn confirm_again(scene: &Scene, spent: OutPoint, tx: &Transaction) {
 /// Mines until a transaction that spends `outpoint` has six confirmations, and returns it.
 async fn spent_six_deep(scene: &Scene, what: &str, outpoint: OutPoint) -> Transaction {
     let spends = |tx: &Transaction| tx.input.iter().any(|input| input.previous_output == outpoint);
-    let buried = async || {
+    let is_mined = async || {
         let tip = scene.bitcoind().height().await?;
         for depth in 1..=SIX {
             let block = scene.bitcoind().block(tip + 1 - depth).await?;
             if let Some(tx) = block.txdata.into_iter().find(&spends) {
-                scene.mine(SIX - depth).await?;
-                return Ok(Probe::Ready(tx));
+                return Ok(Probe::Ready((tx, depth)));
             }
         }
-        // Never so many that it gets more than six.
-        let ready = mempool(scene.bitcoind()).await?.iter().any(&spends);
-        scene.mine(if ready { 1 } else { SIX }).await?;
         Ok(Probe::Waiting(format!("at height {tip}")))
     };
-    scene.wait_for(what, PROMPT * 6, buried).await.unwrap()
+    // Never so many at once that it gets more than six.
+    let (tx, depth) = scene.mine_until(what, SIX, LONGEST_EXPIRY, is_mined).await.unwrap();
+    scene.mine(SIX - depth).await.unwrap();
+    tx
 }

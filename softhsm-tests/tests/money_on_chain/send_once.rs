@@ -7,7 +7,12 @@ use anyhow::Result;
 use bitcoin::{Amount, Txid};
 use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{PROMPT, Scene, cli::answer, onchain::mempool};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    cli::answer,
+    coins::scan,
+    onchain::{mempool, outpoint},
+};
 use serde_json::{Value, json};
 use tonic::Code;
 
@@ -49,10 +54,11 @@ async fn p2_coins_are_sent_once_per_idempotency_key_even_across_a_takeover() {
     scene
         .wait_for("the transaction again", PROMPT, async || {
             send(&to, "200000sat")?;
-            Ok(Probe::when(mempool(scene.bitcoind()).await?.len() == 1, (), || "the mempool is empty".into()))
+            Ok(Probe::when(scene.bitcoind().mempool().await?.contains(&txid(&first)), (), || "it is missing".into()))
         })
         .await
         .unwrap();
+    is_broadcast_alone(&scene, txid(&first)).await;
     scene.mine(1).await.unwrap();
     assert_eq!(send(&to, "200000sat").unwrap(), first, "also after it is confirmed");
     assert_eq!(waiting(&scene).await, []);
@@ -134,7 +140,7 @@ async fn is_paid_once(scene: &Scene, to: &str) {
     scene.mine(1).await.unwrap();
     assert_eq!(answer(begin(scene, to, "60000sat")).unwrap(), sent);
     assert_eq!(waiting(scene).await, []);
-    let found = scene.bitcoind().rpc("scantxoutset", &[json!("start"), json!([format!("addr({to})")])]).await;
+    let found = scan(scene.bitcoind(), json!([format!("addr({to})")])).await;
     assert_eq!(found.unwrap()["total_amount"], 0.0006);
 }
 
@@ -149,17 +155,16 @@ async fn crash_after_the_signature(scene: &Scene, to: &str) -> Txid {
     let mut waiting_send = begin(scene, to, "60000sat");
     let signed = built(scene).await.unwrap();
     // At each block, the wallet broadcasts its unconfirmed transactions again. This one must wait for its commit.
-    scene.bitcoind().mine(1).await.unwrap();
-    let height = scene.bitcoind().height().await.unwrap();
-    scene
-        .wait_for("the leader to see the block", PROMPT, async || {
-            let (_, mut client) = scene.leader().await?;
-            let info = client.get_info(v1::GetInfoRequest {}).await?.into_inner();
+    // No block is done while the commit waits. But the leader turns to a block only after its work for the one before.
+    for _ in 0..2 {
+        scene.bitcoind().mine_empty(1).await.unwrap();
+        let height = scene.bitcoind().height().await.unwrap();
+        let has_seen = async || {
+            let info = scene.info().await?;
             Ok(Probe::when(info.block_height.unsigned_abs() == height, (), || format!("{info:?}")))
-        })
-        .await
-        .unwrap();
-    assert_eq!(waiting(scene).await, [], "the transaction was broadcast before its commit");
+        };
+        scene.wait_for("the leader to see the block", PROMPT, has_seen).await.unwrap();
+    }
 
     waiting_send.kill().unwrap();
     waiting_send.wait().unwrap();
@@ -171,6 +176,7 @@ async fn crash_after_the_signature(scene: &Scene, to: &str) -> Txid {
     let end = "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE pg_backend_pid() = ANY(pg_blocking_pids(pid))";
     held.execute(end, &[]).await.unwrap();
     held.rollback().await.unwrap();
+    assert_eq!(waiting(scene).await, [], "the transaction was broadcast before its commit");
     signed
 }
 
@@ -205,8 +211,7 @@ async fn the_descendants_of_an_original_resume_if_it_confirms_instead_of_their_m
         .rpc("generateblock", &[json!(senders_address()), json!([originals[0]["transaction"]])])
         .await
         .unwrap();
-    let is_resumed = async || scene.bitcoind().unconfirmed(c).await.map(Probe::Ready);
-    scene.wait_for("the descendants", PROMPT, is_resumed).await.unwrap();
+    scene.unconfirmed(c).await.unwrap();
     assert_eq!(txids(), [a, b, c]);
     let rest = txid(&merge(c));
     is_broadcast_alone(&scene, rest).await;
@@ -247,14 +252,16 @@ async fn fundings_consolidations_batches_and_quotes_ask_bitcoind_first() {
     let [quote, sent, opened] = [batch("quote"), batch("send-many"), open]
         .map(|command| scene.ok(&[&command[..], &["--fee-rate", "30"]].concat()));
     assert_eq!(quote["fee_sat"], sent["fee_sat"]);
-    let are_relayed = async || Ok(Probe::when(waiting(&scene).await.len() == 2, (), String::new));
-    scene.wait_for("the batch and the funding", PROMPT, are_relayed).await.unwrap();
+    let funding = outpoint(opened["funding_outpoint"].as_str().unwrap()).unwrap().txid;
+    for txid in [txid(&sent), funding] {
+        scene.unconfirmed(txid).await.unwrap();
+    }
+    assert_eq!(waiting(&scene).await.len(), 2);
 
     scene.bitcoind().reconfigure(&["minrelaytxfee=0.0004"]).await.unwrap();
-    let funding = opened["funding_outpoint"].as_str().unwrap();
     let is_listed = async || {
         let listed = scene.balance().await?.dropped_send_txids;
-        Ok(Probe::when(listed.iter().any(|txid| funding.starts_with(txid)), (), || format!("{listed:?}")))
+        Ok(Probe::when(listed.contains(&funding.to_string()), (), || format!("{listed:?}")))
     };
     scene.wait_for("the dropped funding", PROMPT, is_listed).await.unwrap();
 }
@@ -297,8 +304,7 @@ async fn built(scene: &Scene) -> Result<Txid> {
 
 /// The node answers after the commit, and may reach bitcoind only later.
 async fn is_broadcast_alone(scene: &Scene, txid: Txid) {
-    let has_arrived = async || scene.bitcoind().unconfirmed(txid).await.map(Probe::Ready);
-    scene.wait_for("the broadcast", PROMPT, has_arrived).await.unwrap();
+    scene.unconfirmed(txid).await.unwrap();
     assert_eq!(waiting(scene).await, [txid]);
 }
 

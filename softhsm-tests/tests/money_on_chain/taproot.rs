@@ -3,8 +3,14 @@
 use anyhow::{Context, Result};
 use bitcoin::{Address, Amount, Network, Script, Transaction};
 use holdfast_local::{Deployment, Probe};
-use holdfast_softhsm_tests::{PROMPT, Scene, onchain::output_of};
+use holdfast_softhsm_tests::{
+    Scene,
+    onchain::{outpoint, output_of},
+    rest::text,
+};
 use serde_json::json;
+
+use super::LONGEST_EXPIRY;
 
 pub fn taproot_address(scene: &Scene) -> Result<Address> {
     let address: Address<_> = scene.ok(&["address", "--taproot"])["address"].as_str().context("an address")?.parse()?;
@@ -24,26 +30,25 @@ async fn p2_taproot_coins_pay_withdrawals_bumps_fundings_and_claims() -> Result<
     let payee = Address::p2wsh(Script::new(), Network::Regtest).to_string();
     let sent = scene.ok(&["wallet", "send", &payee, "300000sat", "--fee-rate", "2"]);
     assert_eq!(scene.postgres().client().await?.query(rows, &[&address.to_string()]).await?.len(), 4);
-    let withdrawal = scene.unconfirmed_transaction("the withdrawal").await?;
+    let withdrawal = scene.unconfirmed(text(&sent["txid"]).parse()?).await?;
     assert_eq!((taproot_inputs(&withdrawal), &sent["fee_sat"]), (1, &json!(2 * withdrawal.vsize())));
     let bumped = scene.ok(&["wallet", "bump", &withdrawal.compute_txid().to_string(), "--fee-rate", "9"]);
     assert_eq!(bumped["fee_sat"], json!(9 * withdrawal.vsize()));
     scene.restart_replicas().await?;
-    scene.mine(1).await?;
+    scene.confirm(&[text(&bumped["txid"]).parse()?]).await?;
 
-    scene.ok(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "1000000sat"]);
-    assert_eq!(taproot_inputs(&scene.unconfirmed_transaction("the funding").await?), 1);
+    let opened = scene.ok(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "1000000sat"]);
+    assert_eq!(taproot_inputs(&scene.unconfirmed(outpoint(text(&opened["funding_outpoint"]))?.txid).await?), 1);
     scene.mine(6).await?;
     scene.channels_usable(1).await?;
 
     scene.hold_ours(alice, 90_000).await?;
     let commitment = scene.publish_commitment(alice).await?;
     let (htlc, since) = (output_of(&commitment, 90_000), bitcoind.height().await?);
-    let is_claimed = async || {
-        scene.mine(12).await?;
-        Ok(Probe::when(!bitcoind.is_unspent(htlc).await?, (), || "it is unspent".into()))
-    };
-    scene.wait_for("the HTLC to time out", PROMPT * 3, is_claimed).await?;
+    let is_claimed = async || Ok(Probe::when(!bitcoind.is_unspent(htlc).await?, (), || "it is unspent".into()));
+    // Before the first block, the commitment's outputs do not exist.
+    scene.confirm(&[commitment.compute_txid()]).await?;
+    scene.mine_until("the HTLC to time out", 12, LONGEST_EXPIRY, is_claimed).await?;
     scene.mine(1).await?;
     let mut paid_with_taproot = 0;
     for height in since + 1..=bitcoind.height().await? {

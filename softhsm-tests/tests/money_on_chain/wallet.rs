@@ -1,11 +1,11 @@
 //! The wallet as an operator uses it, with the `holdfast` command: sending, raising fees, labels, the reserve, and a
 //! rescan.
 
-use bitcoin::{Amount, Transaction, Txid};
-use holdfast_local::{Deployment, Probe};
+use bitcoin::{Amount, Transaction};
+use holdfast_local::Deployment;
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
+    Scene,
     onchain::{mempool, outpoint},
 };
 
@@ -75,8 +75,8 @@ async fn p2_p4_the_wallet_sends_bumps_labels_and_keeps_its_reserve() {
         capacity_sat: 500_000,
         ..Default::default()
     };
-    client.open_channel(request).await.unwrap();
-    let funding = scene.unconfirmed_transaction("the funding transaction").await.unwrap();
+    let opened = client.open_channel(request).await.unwrap().into_inner();
+    let funding = scene.unconfirmed(outpoint(&opened.funding_outpoint).unwrap().txid).await.unwrap();
     let child = scene.ok(&["wallet", "bump", &funding.compute_txid().to_string(), "--fee-rate", "20"]);
     assert_eq!(child["replacement"], false);
     let child = broadcast(&scene, &child["txid"]).await;
@@ -130,7 +130,5 @@ async fn p2_p4_the_wallet_sends_bumps_labels_and_keeps_its_reserve() {
 
 /// Waits until the mempool has this transaction, and returns it.
 async fn broadcast(scene: &Scene, txid: &serde_json::Value) -> Transaction {
-    let txid: Txid = txid.as_str().unwrap().parse().unwrap();
-    let found = async || Ok(Probe::Ready(scene.bitcoind().unconfirmed(txid).await?));
-    scene.wait_for("a transaction in the mempool", PROMPT, found).await.unwrap()
+    scene.unconfirmed(txid.as_str().unwrap().parse().unwrap()).await.unwrap()
 }

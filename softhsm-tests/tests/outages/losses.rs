@@ -13,9 +13,11 @@ use anyhow::{Context, Result, anyhow, ensure};
 use bitcoin::Amount;
 use holdfast_local::{Client, Deployment, Probe, Protection};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
+use holdfast_softhsm_tests::{PROMPT, Scene, coins::scan, onchain::outpoint};
 use serde_json::{Value, json};
 use tokio::{runtime::Runtime, task::block_in_place};
+
+use crate::money_on_chain::LONGEST_RECOVERY;
 
 const PEERS: [&str; 3] = ["closed", "there", "gone"];
 /// Each sum of them is unique.
@@ -216,31 +218,32 @@ impl Story {
 
     /// The peer force-closes, unless it has done so, and a block confirms that.
     async fn peer_closes(&self, index: usize) -> Result<()> {
-        let (peer, bitcoind) = (self.scene.counterparty(PEERS[index]), self.scene.bitcoind());
-        let funding = outpoint(&self.channels[index].funding_outpoint)?;
-        let closed = async || {
-            if let Some(channel) = peer.channels().first() {
-                peer.close_channel(channel.user_channel_id, channel.counterparty_node_id, true).await?;
-            }
-            if !bitcoind.mempool().await?.is_empty() {
-                bitcoind.mine(1).await?;
-            }
-            Ok(Probe::when(!bitcoind.is_unspent(funding).await?, (), || "the channel is open".into()))
-        };
-        self.scene.wait_for("the peer's close", PROMPT, closed).await
+        let peer = self.scene.counterparty(PEERS[index]);
+        if let Some(channel) = peer.channels().first() {
+            let closed = peer.close_channel(channel.user_channel_id, channel.counterparty_node_id, true).await;
+            // The peer may have closed by itself just now.
+            ensure!(peer.channels().is_empty(), "the channel is still open: {closed:?}");
+        }
+        self.close_confirms(index).await
+    }
+
+    async fn close_confirms(&self, index: usize) -> Result<()> {
+        self.scene.see_spent("the peer's close", outpoint(&self.channels[index].funding_outpoint)?).await
     }
 
     async fn rescue(&self, has_guard: bool) -> Result<()> {
         let scene = &self.scene;
         scene.stop_replicas()?;
         scene.signer().stop()?;
-        let ended = async || {
+        let last = if has_guard { "Nothing is left to do" } else { "Channels may still be open" };
+        for round in 1.. {
             let said = self.rescue_once(&[])?;
             scene.bitcoind().mine(if said.contains("again after block") { 50 } else { 1 }).await?;
-            let last = if has_guard { "Nothing is left to do" } else { "Channels may still be open" };
-            Ok(Probe::when(said.contains(last), (), || said.clone()))
-        };
-        scene.wait_for("the rescue", PROMPT * 8, ended).await?;
+            if said.contains(last) {
+                break;
+            }
+            ensure!(round < 50, "the rescue does not end: {said}");
+        }
         scene.signer().start().await?;
         scene.start_replicas().await
     }
@@ -256,18 +259,22 @@ impl Story {
         let balances = || CAPACITIES_SAT.into_iter().zip(back).filter(|(_, back)| *back).map(|(sat, _)| sat - PAID_SAT);
         let most = self.wallet_sat + balances().sum::<u64>();
         let least = most - FEES_PER_CHANNEL_SAT * balances().count() as u64;
+        for index in (0..PEERS.len()).filter(|index| back[*index]) {
+            self.close_confirms(index).await?;
+        }
+        self.scene.mine(blocks).await?;
         let arrived = async || {
-            self.scene.mine(blocks).await?;
             let (held, known) = (self.on_chain_sat().await?, self.scene.balance().await?.onchain_confirmed_sat);
             let is_there = (least..=most).contains(&held) && held == known.unsigned_abs();
             Ok(Probe::when(is_there, (), || format!("bitcoind has {held}, the node {known}")))
         };
-        let result = self.scene.wait_for(&format!("{least} to {most} sat {when}"), PROMPT * 2, arrived).await;
+        let result =
+            self.scene.mine_until(&format!("{least} to {most} sat {when}"), blocks, LONGEST_RECOVERY, arrived).await;
         result.with_context(|| format!("{:?}", self.scene.cli(&["recover", "--dry-run"])))
     }
 
     async fn on_chain_sat(&self) -> Result<u64> {
-        let found = self.scene.bitcoind().rpc("scantxoutset", &[json!("start"), self.descriptors.clone()]).await?;
+        let found = scan(self.scene.bitcoind(), self.descriptors.clone()).await?;
         Ok(Amount::from_btc(found["total_amount"].as_f64().context("no total")?)?.to_sat())
     }
 }

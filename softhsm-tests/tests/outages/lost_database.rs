@@ -17,6 +17,8 @@ use holdfast_softhsm_tests::{
 };
 use serde_json::Value;
 
+use crate::money_on_chain::{LONGEST_EXPIRY, LONGEST_RECOVERY};
+
 #[tokio::test(flavor = "multi_thread")]
 async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     let scene = scene().await;
@@ -64,11 +66,10 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     reach_any(&scene, &["sweeping", "recovered"]).await;
     scene.take_over().await.unwrap();
     let recovered = async || {
-        scene.mine(1).await?;
         let states = states_now(&scene);
         Ok(Probe::when(states == ["recovered", "recovered"], (), || format!("{states:?}")))
     };
-    scene.wait_for("both outputs to be swept", PROMPT * 2, recovered).await.unwrap();
+    scene.mine_until("both outputs to be swept", 1, LONGEST_RECOVERY, recovered).await.unwrap();
     scene.mine_until_swept(1, |balance| balance.onchain_confirmed_sat > 0).await.unwrap();
 
     // To the satoshi. We opened the channel with alice, so we paid the fee of its commitment.
@@ -113,15 +114,15 @@ async fn p6_balances_of_channels_that_closed_before_the_loss_are_recovered_from_
     scene.ok(&["channel-backup", "recover", text(&file), "--from-height", &from]);
     reach_any(&scene, &["sweeping", "recovered"]).await;
     let recovered = async || {
-        scene.mine(8).await?;
         let states = states_now(&scene);
         Ok(Probe::when(states == ["recovered", "recovered"], (), || format!("{states:?}")))
     };
-    scene.wait_for("both outputs to be swept", PROMPT * 4, recovered).await.unwrap();
+    scene.mine_until("both outputs to be swept", 8, LONGEST_RECOVERY, recovered).await.unwrap();
 
     scene.bitcoind().reorganise(6).await.unwrap();
     scene.synced().await.unwrap();
-    scene.wait_for("both outputs to be swept again", PROMPT * 2, recovered).await.unwrap();
+    scene.mine(8).await.unwrap();
+    scene.mine_until("both outputs to be swept again", 8, LONGEST_RECOVERY, recovered).await.unwrap();
     scene.mine_until_swept(1, |balance| balance.onchain_confirmed_sat > 0).await.unwrap();
     let found: i64 = recoveries(&scene).iter().map(|channel| channel["recovered_sat"].as_i64().unwrap()).sum();
     assert_eq!(found + fee(&with_alice, &ours), before.lightning_sat);
@@ -142,6 +143,7 @@ async fn p6_an_htlc_that_we_took_back_before_the_loss_is_recovered() {
         Ok(Probe::when(shown["state"] == "held", (), || shown.to_string()))
     };
     scene.wait_for("alice's payment", PROMPT, is_held).await.unwrap();
+    let her_expiry = scene.channel_with(alice).await.unwrap().htlcs[0].expiry_height.unsigned_abs();
     let held = scene.hold_ours(alice, 100_000).await.unwrap();
     let from = scene.bitcoind().height().await.unwrap().to_string();
     // So that her HTLC stays undecided.
@@ -149,24 +151,23 @@ async fn p6_an_htlc_that_we_took_back_before_the_loss_is_recovered() {
     scene.force_close(&with_alice).await.unwrap();
     let funding = outpoint(&with_alice.funding_outpoint).unwrap();
     let ours = scene.unconfirmed_spender("our commitment", funding).await.unwrap();
+    scene.confirm(&[ours.compute_txid()]).await.unwrap();
     let is_back = async || {
-        scene.mine(16).await?;
         let is_unspent = scene.bitcoind().is_unspent(output_of(&ours, held.amount_sat)).await?;
         Ok(Probe::when(!is_unspent, (), || "its output is unspent".into()))
     };
-    scene.wait_for("our HTLC-timeout", PROMPT * 3, is_back).await.unwrap();
+    scene.mine_until("our HTLC-timeout", 16, LONGEST_EXPIRY, is_back).await.unwrap();
 
     lose_everything(&scene).await;
     scene.ok(&["channel-backup", "recover", text(&file), "--from-height", &from]);
     let mine_until = async |state: &str, words: &str| {
         let reached = async || {
-            scene.mine(16).await?;
             let all = recoveries(&scene);
             let it = all.into_iter().find(|it| it["channel_id"] == with_alice.channel_id).unwrap();
             let is_there = it["state"] == state && it["detail"].as_str().is_some_and(|detail| detail.contains(words));
             Ok(Probe::when(is_there, it["recovered_sat"].as_i64().unwrap(), || it.to_string()))
         };
-        scene.wait_for(&format!("the state {state}"), PROMPT * 4, reached).await.unwrap()
+        scene.mine_until(&format!("the state {state}"), 16, LONGEST_RECOVERY, reached).await.unwrap()
     };
     mine_until("sweeping", "").await;
     scene.take_over().await.unwrap();
@@ -174,6 +175,8 @@ async fn p6_an_htlc_that_we_took_back_before_the_loss_is_recovered() {
     let balance_sat = ours.output.iter().map(|output| output.value.to_sat()).max().unwrap();
     assert_eq!(found.unsigned_abs(), balance_sat + held.amount_sat);
     alice.resume().await.unwrap();
+    scene.mine((her_expiry + 1).saturating_sub(scene.bitcoind().height().await.unwrap())).await.unwrap();
+    scene.see_spent("alice's claim", output_of(&ours, 20_000)).await.unwrap();
     assert_eq!(mine_until("recovered", "").await, found);
 
     scene.mine_until_swept(6, |_| true).await.unwrap();

@@ -64,6 +64,7 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     scene.channels_usable(2).await.unwrap();
     assert_eq!((scene.ok(&send), scene.info().await.unwrap().database_behind), (sent.clone(), String::new()));
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], false);
+    scene.synced().await.unwrap();
     assert!(scene.bitcoind().mempool().await.unwrap().is_empty(), "nothing may be broadcast");
 
     // Without a newer copy, the operator gives up the channel that has moved on, and keeps the other.

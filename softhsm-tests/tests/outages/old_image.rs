@@ -65,8 +65,8 @@ async fn p7_after_an_outage_the_node_does_not_wait_for_an_unconfirmed_channel() 
         capacity_sat: 1_000_000,
         ..Default::default()
     };
-    scene.leader().await?.1.open_channel(open).await?;
-    scene.unconfirmed_transaction("the funding").await?;
+    let opened = scene.leader().await?.1.open_channel(open).await?.into_inner();
+    scene.unconfirmed(outpoint(&opened.funding_outpoint)?.txid).await?;
     switch_off(&scene)?;
     alice.halt().await?;
     scene.bitcoind().mine_empty(7).await?;
@@ -147,8 +147,7 @@ impl Story {
         scene.balances().await?;
         let payee = scene.bob().new_address().await?.to_string();
         let txid = scene.ok(&withdrawal(&payee))["txid"].clone();
-        scene.unconfirmed_transaction("the withdrawal").await?;
-        scene.mine(1).await?;
+        scene.confirm(&[txid.as_str().context("a txid")?.parse()?]).await?;
         let address = scene.ok(&["address"])["index"].as_u64();
         let balance = scene.balance().await?;
         let newest = Image::take(&scene, "newest").await?;
@@ -183,7 +182,9 @@ impl Story {
         for channel in scene.channels().await? {
             ensure!(is_refused(&["channel", "close", &channel.channel_id, "--force", "--yes"]));
         }
-        scene.mine(1).await?;
+        // An empty block leaves earlier transactions in the mempool, too.
+        scene.bitcoind().mine_empty(1).await?;
+        scene.synced().await?;
         ensure!(mempool(scene.bitcoind()).await?.is_empty(), "the node has published something");
         for funding in &self.fundings {
             ensure!(scene.bitcoind().is_unspent(*funding).await?, "{funding} is spent");

@@ -3,7 +3,9 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use holdfast_softhsm_tests::Scene;
+use holdfast_local::Probe;
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::{PROMPT, Scene};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_signer_outage_is_a_pause() {
@@ -21,13 +23,18 @@ async fn p7_postgres_outage_is_a_pause() {
         scene.postgres().kill()?;
         tokio::time::sleep(Duration::from_millis(500 * round)).await;
         scene.postgres().start().await?;
-        // A leader exits if it cannot find out whether it still leads. systemd would start it again.
-        for replica in scene.replicas() {
-            if replica.process().wait_exit(Duration::from_secs(3)).is_ok() {
+        let commits = async || {
+            // A leader exits if it cannot find out whether it still leads. systemd would start it again.
+            for replica in scene.replicas().iter().filter(|replica| !replica.process().is_running()) {
                 replica.process().start()?;
             }
-        }
-        Ok(())
+            let Probe::Ready((_, mut client)) = scene.operator().find_leader().await? else {
+                return Ok(Probe::Waiting("nobody leads".into()));
+            };
+            client.create_invoice(v1::CreateInvoiceRequest::default()).await?;
+            Ok(Probe::Ready(()))
+        };
+        scene.wait_for("a leader to commit again", 2 * PROMPT, commits).await
     })
     .await;
 }
@@ -48,7 +55,7 @@ async fn outage(cause: impl AsyncFn(&Scene, u64) -> Result<()>) {
     let scene = Scene::with_channels().await.unwrap();
     for round in 1..=3 {
         let mut stream = scene.stream().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        stream.settles_after(&scene, Instant::now()).await.unwrap();
         // The outage still hits the payments that are in flight.
         let throttled = stream.load.throttle().await;
         scene.explain(cause(&scene, round).await).unwrap();

@@ -79,7 +79,8 @@ async fn a_peer_returns_the_list_of_channels_after_the_database_is_lost() {
         let at = if is.counterparty == alice.node_id().to_string() { alice.address() } else { bob.address() };
         assert!(is.addresses.contains(&at), "{is:?}");
     }
-    assert!(reports_lost_channels(&scene));
+    let is_logged = async || Ok(Probe::when(reports_lost_channels(&scene), (), || "no log has it".into()));
+    scene.wait_for("the report of the lost channels", PROMPT, is_logged).await.unwrap();
 
     // The returned list is in the database now, so the peer is no longer needed.
     alice.halt().await.unwrap();

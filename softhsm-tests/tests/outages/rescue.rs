@@ -1,13 +1,10 @@
 //! The replicas and their Postgres are gone for good, and a peer too, while a payment is in flight. The signer alone
 //! recovers all funds, to the satoshi.
 
-use std::cell::Cell;
-
 use anyhow::Result;
 use bitcoin::{Amount, Transaction};
-use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
+    Scene,
     onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
 
@@ -39,14 +36,14 @@ async fn p6_the_signer_brings_everything_home_without_replicas() {
     let closes_alice = scene.unconfirmed_spender("the close of alice's channel", to_alice).await.unwrap();
     let closes_bob = scene.unconfirmed_spender("the close of bob's channel", to_bob).await.unwrap();
     // Few blocks at first, because the payment must be claimed in time. Then only the peers' delay is left.
-    let rounds = Cell::new(0);
-    let home = async || {
-        let blocks = if rounds.replace(rounds.get() + 1) < 3 { 12 } else { 72 };
-        scene.bitcoind().mine(blocks).await?;
-        let said = rescue(&scene)?;
-        Ok(Probe::when(said.contains("Nothing is left to do"), (), || said.clone()))
-    };
-    scene.wait_for("the signer to bring everything home", PROMPT * 8, home).await.unwrap();
+    for round in 0.. {
+        scene.bitcoind().mine(if round < 3 { 12 } else { 72 }).await.unwrap();
+        let said = rescue(&scene).unwrap();
+        if said.contains("Nothing is left to do") {
+            break;
+        }
+        assert!(round < 20, "the rescue does not end: {said}");
+    }
 
     // A new node finds the money in its wallet.
     scene.signer().start().await.unwrap();

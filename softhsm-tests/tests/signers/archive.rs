@@ -25,8 +25,9 @@ async fn p9_two_signers_share_one_archive() -> Result<()> {
     };
     scene.wait_for("a batch in the archive", PROMPT, is_archived).await?;
     let is_copied = async || {
-        let files = std::fs::read_dir(watchtower.data().join("archive-copy"))?.count();
-        Ok(Probe::when(files > 0, (), || "the folder is empty".into()))
+        let folder = watchtower.data().join("archive-copy");
+        let has_files = folder.exists() && std::fs::read_dir(folder)?.next().is_some();
+        Ok(Probe::when(has_files, (), || "the folder is missing or empty".into()))
     };
     scene.wait_for("the watchtower's copy of it", PROMPT, is_copied).await?;
     scene.signer().stop()?;

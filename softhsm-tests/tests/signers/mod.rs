@@ -9,3 +9,23 @@ mod old_guard;
 mod own_bitcoind;
 mod pause;
 mod watchtower;
+
+use anyhow::Result;
+use holdfast_local::{Counterparty, Probe};
+use holdfast_softhsm_tests::{PROMPT, Scene};
+use ldk_node::lightning_types::payment::PaymentHash;
+
+/// `payer` pays an invoice of ours. Returns when the signers have refused the leader's next request.
+async fn pay_until_refused(scene: &Scene, payer: &Counterparty, invoice: &str) -> Result<PaymentHash> {
+    let refusals = async || {
+        let mut sum = 0.0;
+        for signer in scene.signers() {
+            sum += signer.metric("refusals_total").await?.unwrap_or(0.0);
+        }
+        anyhow::Ok(sum)
+    };
+    let before = refusals().await?;
+    let hash = payer.pay(invoice).await?;
+    let is_refused = async || Ok(Probe::when(refusals().await? > before, hash, || format!("{before} refusals")));
+    scene.wait_for("the signers to refuse a payment", PROMPT, is_refused).await
+}

@@ -1,11 +1,13 @@
 //! The guard's database is replaced by an old copy. The signers notice that, sign only transactions that recover our
 //! funds, and recover with the newest copy. If that is lost, the node closes its channels.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use holdfast_local::{Outcome, Probe, web};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint, signers::Asker};
+
+use super::pay_until_refused;
 
 const BEHIND: &str = "guard-behind";
 const LOST: &str = "lost-channel";
@@ -23,8 +25,7 @@ async fn p6_an_old_copy_of_the_guard_costs_no_money() {
     // Both signers remember newer commits than the copy has.
     let newest = scene.explain(guard.restore(&old).await).unwrap();
     both_refuse(&scene, &asker).await;
-    let hash = alice.pay(&invoice).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let hash = pay_until_refused(&scene, alice, &invoice).await.unwrap();
     assert_eq!(alice.outcomes(hash), [], "a payment ended although nothing could be recorded");
 
     // They recover by themselves when the newest copy is back, and the payment continues.
@@ -92,8 +93,10 @@ async fn confirm_the_peers_share(scene: &Scene) {
 }
 
 async fn payments_flow(scene: &Scene) {
-    let stream = scene.stream().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut stream = scene.stream().await.unwrap();
+    for _ in 0..5 {
+        stream.settles_after(scene, Instant::now()).await.unwrap();
+    }
     let (_, summary) = stream.finish(scene).await.unwrap();
     assert!(summary.succeeded > 0, "{summary:?}");
 }

@@ -1,7 +1,7 @@
 //! Operators revoke a replica's certificate and pause signing. Both bind all signers at once. A pause stops payments,
 //! but the funds of closed channels still reach the wallet.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::Result;
 use holdfast_local::{Outcome, Probe, Replica, Signer, web};
@@ -10,8 +10,10 @@ use holdfast_proto::{
     node::v1::{self, node_client::NodeClient},
     tls::{self, Credentials},
 };
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 use tonic::Code;
+
+use super::pay_until_refused;
 
 const AMOUNT_MSAT: u64 = 1_000_000;
 /// More than the `to_self_delay` of either side.
@@ -40,11 +42,10 @@ async fn p6_operators_shut_out_a_replica_and_pause_signing() {
     let before = scene.balance().await.unwrap();
     let with_bob = scene.channel_with(bob).await.unwrap();
     scene.force_close(&with_bob).await.unwrap();
-    comes_home(&scene, &before).await.unwrap();
+    comes_home(&scene, &with_bob, &before).await.unwrap();
 
     // A payment waits. Meanwhile the node still follows the chain, or it could not punish a cheating peer.
-    let hash = alice.pay(&invoice).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let hash = pay_until_refused(&scene, alice, &invoice).await.unwrap();
     scene.mine(1).await.unwrap();
     assert_eq!(alice.outcomes(hash), [], "a payment ended during the pause");
 
@@ -107,9 +108,9 @@ fn order(scene: &Scene, signer: &Signer, command: &[&str]) -> Result<String> {
 }
 
 /// Mines until the balance of the closed channel is in the wallet.
-async fn comes_home(scene: &Scene, before: &v1::GetBalanceResponse) -> Result<()> {
+async fn comes_home(scene: &Scene, channel: &v1::Channel, before: &v1::GetBalanceResponse) -> Result<()> {
     const FEES_SAT: i64 = 30_000;
-    scene.unconfirmed_transaction("our commitment").await?;
+    scene.unconfirmed_spender("our commitment", outpoint(&channel.funding_outpoint)?).await?;
     scene.mine(6).await?;
     scene.mine(TO_SELF_DELAY).await?;
     scene.mine_until_recovered(1, before, FEES_SAT).await

@@ -10,7 +10,12 @@ use std::{
 
 use bitcoin::{Address, Amount, OutPoint, Transaction, secp256k1::PublicKey};
 use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection, Signer, market::Market, web};
-use holdfast_proto::node::v1;
+use holdfast_proto::{
+    identity::Role,
+    node::v1,
+    signer::v1::{ShowPreimagesRequest, signer_client::SignerClient},
+    tls::{self, Credentials},
+};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     cluster::copy,
@@ -209,17 +214,25 @@ async fn p6_the_watchtower_claims_a_deposit_when_the_days_fees_are_used_up() {
 
     let deposit = output_of(&scene.publish_commitment(alice).await.unwrap(), 150_000);
     scene.mine(6).await.unwrap();
-    // The watchtower looks again after each block, and the preimage takes a few seconds.
-    let is_claimed = async || {
-        scene.mine(1).await?;
-        let claim = tokio::time::timeout(PROMPT / 10, scene.unconfirmed_spender("the claim", deposit)).await;
-        Ok(Probe::when(claim.is_ok() || !scene.bitcoind().is_unspent(deposit).await?, (), String::new))
-    };
-    scene.wait_for("the claim", 3 * PROMPT, is_claimed).await.unwrap();
+    has_all_preimages(&scene).await;
+    let is_claimed = async || Ok(Probe::when(!scene.bitcoind().is_unspent(deposit).await?, (), String::new));
+    scene.mine_until("the claim", 1, 30, is_claimed).await.unwrap();
     let claims = scene.journal().unwrap().into_iter().filter(|entry| entry["call"] == "sign-holder-htlc");
     let callers: BTreeSet<_> =
         claims.filter(|entry| entry["rule"].is_null()).map(|entry| entry["caller"].to_string()).collect();
     assert_eq!(Vec::from_iter(callers), [r#""holdfast-signer watchtower""#]);
+}
+
+/// Waits until the leader has given the signer the preimage of each incoming HTLC, which takes a few seconds.
+async fn has_all_preimages(scene: &Scene) {
+    let (files, term) = (scene.leader().await.unwrap().0.identity(), scene.info().await.unwrap().term.unsigned_abs());
+    let credentials = Credentials::load(&files.certificate, &files.key, &files.ca).unwrap();
+    let mut signer = SignerClient::new(tls::connect_lazy(&scene.signer().endpoint(), &credentials, Role::Signer));
+    let wants_none = async || {
+        let wanted = signer.show_preimages(ShowPreimagesRequest { term, preimages: vec![] }).await?.into_inner();
+        Ok(Probe::when(wanted.wanted_hashes.is_empty(), (), || format!("{wanted:?}")))
+    };
+    scene.wait_for("the signer to have all preimages", PROMPT, wants_none).await.unwrap();
 }
 
 /// Only a block shows bob's preimage. A leader that comes back reads it after the signer's claim of the payment from alice.

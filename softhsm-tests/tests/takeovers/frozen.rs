@@ -1,31 +1,32 @@
 //! A leader freezes and wakes up after another one has taken over: Postgres and the signer refuse it.
 
-use std::time::Duration;
+use std::time::Instant;
 
 use holdfast_local::Probe;
+use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_frozen_leader_is_fenced() {
     let scene = Scene::with_channels().await.unwrap();
-    let stream = scene.stream().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    let mut stream = scene.stream().await.unwrap();
+    stream.settles_after(&scene, Instant::now()).await.unwrap();
 
     let (old, _) = scene.leader().await.unwrap();
     let old_term = scene.info().await.unwrap().term;
     old.freeze().unwrap();
     let other = async || {
-        let Probe::Ready((leader, _)) = scene.operator().find_leader().await? else {
+        let Probe::Ready((leader, client)) = scene.operator().find_leader().await? else {
             return Ok(Probe::Waiting("nobody leads".into()));
         };
         let name = scene.replicas()[leader].name();
-        Ok(Probe::when(name != old.name(), (), || format!("{name} leads")))
+        Ok(Probe::when(name != old.name(), client, || format!("{name} leads")))
     };
-    scene.wait_for("the standby to lead", PROMPT, other).await.unwrap();
+    let mut new = scene.wait_for("the standby to lead", PROMPT, other).await.unwrap();
     let new_term = scene.info().await.unwrap().term;
     assert!(new_term > old_term);
-    // Let the new leader work for a moment before the old one wakes up.
-    tokio::time::sleep(Duration::from_secs(1)).await;
+    // The new leader uses the signer and Postgres before the old one wakes up.
+    new.create_invoice(v1::CreateInvoiceRequest::default()).await.unwrap();
     let records = records_of(&scene, old_term).await;
     let signed = signed_for(&scene, old.name());
     assert!(signed > 0, "the journal names the caller of each signature");

@@ -1,6 +1,6 @@
 //! A leader hands over while payments flow, and none of them fails.
 
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use holdfast_local::{Client, Outcome};
 use holdfast_proto::node::v1;
@@ -11,7 +11,7 @@ async fn p3_handover_passes_the_lead_and_fails_no_payment() {
     let scene = Scene::with_channels().await.unwrap();
     let (first, _) = scene.leader().await.unwrap();
     let mut stream = scene.stream().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    stream.settles_after(&scene, Instant::now()).await.unwrap();
 
     let ask = async |mut client: Client| client.handover(v1::HandoverRequest::default()).await;
     scene.operator().ask("a handover", PROMPT, ask).await.unwrap();

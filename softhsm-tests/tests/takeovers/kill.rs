@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use holdfast_local::Probe;
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 
 /// The environment variable `HOLDFAST_KILLS` overrides this.
 const KILLS: usize = 10;
@@ -51,8 +51,8 @@ async fn p7_a_new_channel_keeps_its_confirmations_when_the_leader_dies() {
     let (alice, before) = (scene.alice(), scene.channels().await.unwrap().len());
     let request =
         v1::OpenChannelRequest { node_id: alice.node_id().to_string(), capacity_sat: 200_000, ..Default::default() };
-    scene.leader().await.unwrap().1.open_channel(request).await.unwrap();
-    scene.unconfirmed_transaction("the funding").await.unwrap();
+    let opened = scene.leader().await.unwrap().1.open_channel(request).await.unwrap().into_inner();
+    scene.unconfirmed(outpoint(&opened.funding_outpoint).unwrap().txid).await.unwrap();
     scene.mine(2).await.unwrap();
     // A payment makes sure that the leader has stored what it knows of the blocks.
     scene.receive(alice, 1_000_000).await.unwrap();

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result};
-use bitcoin::Amount;
+use bitcoin::{Amount, OutPoint};
 use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1::PaymentDirection;
 use holdfast_softhsm_tests::{PROMPT, Scene, cli::answer, onchain::mempool};
@@ -73,9 +73,8 @@ async fn p2_p3_a_command_gets_its_lost_answer_from_the_next_leader() {
                 funded,
                 "{moment:?}: there must be one new channel, the one of the answer"
             );
+            scene.unconfirmed(outpoint.parse::<OutPoint>().unwrap().txid).await.unwrap();
         }
-        let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() >= 3, (), || "fewer".into()));
-        scene.wait_for("three funding transactions", PROMPT, are_sent).await.unwrap();
         assert_eq!(mempool(scene.bitcoind()).await.unwrap().len(), 3, "each channel must be funded once");
         // LDK accepts at most four unconfirmed channels from a peer.
         scene.mine(6).await.unwrap();

@@ -92,8 +92,8 @@ async fn an_upgrade_frees_the_coins_of_a_funding_that_is_too_large() {
         Ok(Probe::when(figures == [5_050_000, 0, 0, 0], (), || format!("{now:?}")))
     };
     scene.wait_for("all coins to be free", PROMPT, is_free).await.unwrap();
-    scene.ok(&["wallet", "consolidate", "--max-coins", "200"]);
-    scene.unconfirmed_transaction("a spend of those coins").await.unwrap();
+    let merged = scene.ok(&["wallet", "consolidate", "--max-coins", "200"]);
+    scene.unconfirmed(merged["txid"].as_str().unwrap().parse().unwrap()).await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -5,6 +5,7 @@ use bitcoin::{Address, Amount, Txid};
 use holdfast_local::{Probe, market::miner, programs::Programs};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    coins::scan,
     rest::{Rest, text},
 };
 use serde_json::json;
@@ -126,7 +127,7 @@ async fn p2_a_batch_that_waits_for_its_second_approval_during_an_upgrade_is_paid
     gateway.start().await?;
     assert_eq!(ask().await?["waiting"]["state"], "WITHDRAWAL_STATE_WAITING");
     quorum::run_as(&scene, "ben", &approve)?;
-    let txid = scene.unconfirmed_transaction("the batch").await?.compute_txid();
+    let txid = scene.unconfirmed_payment(&payments[0].address()).await?.compute_txid();
     for _ in 0..2 {
         assert_eq!(ask().await?["txid"], txid.to_string());
         scene.mine(FINAL).await?;
@@ -222,8 +223,7 @@ impl Shop<'_> {
 /// Demands that each payee has one confirmed coin, from this transaction and with the right amount. Payees spend nothing.
 async fn must_pay_once(scene: &Scene, txid: Txid, payments: &[Payment]) -> Result<()> {
     for payment in payments {
-        let scan = [json!("start"), json!([format!("addr({})", payment.address())])];
-        let coins = scene.bitcoind().rpc("scantxoutset", &scan).await?["unspents"].take();
+        let coins = scan(scene.bitcoind(), json!([format!("addr({})", payment.address())])).await?["unspents"].take();
         let sat = coins[0]["amount"].as_f64().map(|btc| (btc * 1e8).round() as u64);
         let is_right = coins[0]["txid"] == txid.to_string() && sat == Some(payment.sat) && coins[1].is_null();
         ensure!(is_right, "only {txid} should pay {payment:?}, but the payee has {coins}");

@@ -2,9 +2,9 @@
 
 use std::{cell::RefCell, fs};
 
-use bitcoin::{Address, Amount, consensus::encode::serialize_hex};
+use bitcoin::{Address, Amount, Txid, consensus::encode::serialize_hex};
 use holdfast_local::{Probe, process::Launch, programs::Programs};
-use holdfast_softhsm_tests::{PROMPT, Scene, rest::text};
+use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint, rest::text};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
@@ -67,18 +67,19 @@ impl Writer<'_> {
         let ours = text(&ours["address"]).parse::<Address<_>>().unwrap().assume_checked();
         let coin = Amount::from_sat(5_000_000);
         let theirs = alice.new_address().await.unwrap();
-        scene.bitcoind().pay(&[(ours.clone(), coin), (ours, coin), (theirs.clone(), coin)]).await.unwrap();
-        self.mine().await;
+        let deposit =
+            scene.bitcoind().pay(&[(ours.clone(), coin), (ours, coin), (theirs.clone(), coin)]).await.unwrap();
+        self.mine(deposit).await;
 
         fixture::connect_alice(scene, text(&ok(scene, "info")["node_id"])).await;
         self.until("peer list", |list| list["peers"][0]["connected"] == true).await;
-        self.once(&format!("channel open {} 2000000sat", alice.node_id()));
-        self.mine().await;
+        let opened = self.once(&format!("channel open {} 2000000sat", alice.node_id()));
+        self.mine(outpoint(text(&opened["funding_outpoint"])).unwrap().txid).await;
         self.until("channel list", |list| list["channels"][0]["usable"] == true).await;
 
         let sent = self.once(&format!("wallet send {theirs} 50000sat --label rent"));
-        self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
-        self.mine().await;
+        let bumped = self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
+        self.mine(text(&bumped["txid"]).parse().unwrap()).await;
     }
 
     async fn pay_and_be_paid(&self) {
@@ -178,11 +179,10 @@ impl Writer<'_> {
         answer["printed"][0].clone()
     }
 
-    /// Confirms the next transaction.
-    async fn mine(&self) {
+    /// Gives a transaction six confirmations.
+    async fn mine(&self, txid: Txid) {
         let bitcoind = self.scene.bitcoind();
-        let is_sent = async || Ok(Probe::when(!bitcoind.mempool().await?.is_empty(), (), || "none".into()));
-        self.scene.wait_for("a transaction", PROMPT, is_sent).await.unwrap();
+        self.scene.unconfirmed(txid).await.unwrap();
         bitcoind.mine(6).await.unwrap();
         let height = bitcoind.height().await.unwrap();
         self.scene.alice().sync().await.unwrap();

@@ -22,12 +22,7 @@ impl History<'_> {
         } else {
             peer.open_channel(scene.node_id().await?, &leader.peer_address(), 500_000, true).await?;
         }
-        let is_usable = async || {
-            scene.mine(1).await?;
-            let is_usable = peer.channels().iter().any(|channel| channel.is_usable);
-            Ok(Probe::when(is_usable, (), || format!("{:?}", peer.channels())))
-        };
-        scene.wait_for("a new channel", PROMPT, is_usable).await?;
+        scene.bury_funding(peer, |_| true).await?;
         self.channels_usable().await?;
         // So that our share is worth a sweep.
         self.receive(&[peer], SHARE_MSAT).await
@@ -69,10 +64,14 @@ impl History<'_> {
 
     pub async fn closed(&self, peer: &Counterparty) -> Result<()> {
         let is_closed = async || {
-            let is_closed = !has_channel(peer) && self.scene.channel_with(peer).await.is_err();
+            let is_closed = !has_channel(peer) && self.our_channel(peer).await?.is_none();
             Ok(Probe::when(is_closed, (), || "one side has the channel".into()))
         };
         self.scene.wait_for("both sides to close", PROMPT, is_closed).await
+    }
+
+    pub async fn our_channel(&self, peer: &Counterparty) -> Result<Option<v1::Channel>> {
+        Ok(self.scene.channels().await?.into_iter().find(|channel| channel.counterparty == peer.node_id().to_string()))
     }
 
     pub async fn channels_usable(&self) -> Result<()> {

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use bitcoin::{Address, Amount, Network, ScriptBuf, Transaction, Txid};
 use holdfast_local::{Counterparty, Probe};
 use holdfast_proto::node::v1::{self, LedgerEntryKind as Kind};
-use holdfast_softhsm_tests::{PROMPT, Scene, ledger::Entries, onchain::ANCHOR_SAT};
+use holdfast_softhsm_tests::{PROMPT, Scene, coins::scan, ledger::Entries, onchain::ANCHOR_SAT};
 use ldk_node::{ChannelDetails, Event};
 use serde_json::{Value, json};
 
@@ -143,7 +143,7 @@ impl<'a> Judge<'a> {
         Lightning { sent_msat, ..self.totals }
     }
 
-    /// What the ledger says, and what it must say.
+    /// What the ledger says, and what it must say. Fails if anything was paid twice, because no wait undoes that.
     async fn figures(&self, entries: &Entries) -> Result<Vec<(String, i64, i64)>> {
         let mut all = vec![("wallet".into(), entries.balance_msat("wallet"), self.wallet_msat().await?)];
         for (account, msat) in shares_msat(self.scene) {
@@ -162,8 +162,11 @@ impl<'a> Judge<'a> {
         ] {
             all.push((format!("{kind:?}"), entries.change_msat(kind) - self.before.change_msat(kind), msat));
         }
-        all.push(("withdrawals paid twice".into(), surplus(&withdrawn, &self.withdrawals_sat), 0));
-        all.push(("payments made twice".into(), surplus(&peers_received_msat(self.scene), &self.payments_msat), 0));
+        let twice = (
+            surplus(&withdrawn, &self.withdrawals_sat),
+            surplus(&peers_received_msat(self.scene), &self.payments_msat),
+        );
+        ensure!(twice == (None, None), "a withdrawal (sat) or a payment (msat) was made twice: {twice:?}");
         Ok(all)
     }
 
@@ -173,7 +176,7 @@ impl<'a> Judge<'a> {
 
     /// The confirmed coins of these descriptors, according to bitcoind.
     async fn coins_sat(&self, descriptors: Value) -> Result<Vec<u64>> {
-        let found = self.scene.bitcoind().rpc("scantxoutset", &[json!("start"), descriptors]).await?;
+        let found = scan(self.scene.bitcoind(), descriptors).await?;
         let sat = |coin: &Value| Ok(Amount::from_btc(coin["amount"].as_f64().context("an amount")?)?.to_sat());
         found["unspents"].as_array().context("coins")?.iter().map(sat).collect()
     }
@@ -223,10 +226,10 @@ fn peers_received_msat(scene: &Scene) -> Vec<u64> {
     scene.counterparties().iter().flat_map(Counterparty::events).filter_map(amount).collect()
 }
 
-/// An amount that was paid more often than it was ordered, or 0.
-fn surplus(paid: &[u64], ordered: &[u64]) -> i64 {
+/// An amount that was paid more often than it was ordered.
+fn surplus(paid: &[u64], ordered: &[u64]) -> Option<u64> {
     let count = |all: &[u64], amount: &u64| all.iter().filter(|one| *one == amount).count();
-    paid.iter().find(|amount| count(paid, amount) > count(ordered, amount)).map_or(0, |amount| amount.cast_signed())
+    paid.iter().find(|amount| count(paid, amount) > count(ordered, amount)).copied()
 }
 
 fn lines(entries: &Entries) -> String {

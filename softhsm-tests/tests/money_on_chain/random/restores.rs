@@ -9,6 +9,7 @@ use super::{
     History, MOVES, Step, has_channel,
     judge::{SWEEP_MSAT, commitment_cost_msat, shares_msat},
 };
+use crate::money_on_chain::LONGEST_RECOVERY;
 
 impl History<'_> {
     /// Restores a backup that lacks a few steps. Then the operator puts back the newest copy, or accepts the loss.
@@ -92,12 +93,11 @@ impl History<'_> {
             least_msat -= self.commitment_cost_msat(channel).await?;
         }
         let is_recovered = async || {
-            scene.mine(1).await?;
             let status = scene.ok(&["channel-backup", "status"]);
             let mut channels = status["channels"].as_array().into_iter().flatten();
             Ok(Probe::when(channels.all(|channel| channel["state"] == "recovered"), (), || status.to_string()))
         };
-        scene.wait_for("the channels to be recovered", PROMPT * 3, is_recovered).await?;
+        scene.mine_until("the channels to be recovered", 1, LONGEST_RECOVERY, is_recovered).await?;
         scene.mine_until_swept(1, |_| true).await?;
         scene.ok(&["wallet", "rescan", "0"]);
         let found_msat = self.judge.wallet_agrees().await?;
@@ -118,8 +118,9 @@ impl History<'_> {
             if !has_channel(peer) {
                 return Ok(Probe::Ready(false));
             }
-            let ours = self.scene.channel_with(peer).await?;
-            let is_usable = ours.usable && peer.channels().iter().any(|channel| channel.is_usable);
+            let ours = self.our_channel(peer).await?;
+            let is_usable = ours.as_ref().is_some_and(|ours| ours.usable)
+                && peer.channels().iter().any(|channel| channel.is_usable);
             Ok(Probe::when(is_usable, true, || format!("{ours:?}")))
         };
         self.scene.wait_for("a channel to resume or close", PROMPT * 3, is_decided).await
