@@ -49,6 +49,12 @@ async fn p8_a_node_of_fd601b3_continues() {
     continues("fd601b3").await;
 }
 
+/// Schema 34.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_a8d6b7c_continues() {
+    continues("a8d6b7c").await;
+}
+
 async fn continues(commit: &str) {
     let scene = fixture::install(Programs::find().unwrap()).await;
     unpack(&scene, commit).await;
