@@ -3,9 +3,10 @@
 #   make build   all programs, into target/debug
 #   make check   format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
 #   make test-core  custody on SoftHSM, mTLS, fencing and a failover; needs only the demo's packages, and no root
-#   make test    all tests that CI runs, or those with ONLY=text in their name
+#   make test    the tests of each crate, and 50 deployments: custody, failover and each promise; ONLY=text runs any test with that in its name
+#   make test-rest  all other tests of CI: more deployments, searches and our own tooling; needs Tor, npm, Chromium and Patroni
 #   make lint    format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
-#   make ci      lint, and then test: what each change must pass
+#   make ci      lint, test and test-rest: what each change must pass
 #
 # Set up and package:
 #   make system  install the Debian packages that all targets need
@@ -21,7 +22,7 @@
 #   make bench-coins  the fees of 1,000 withdrawals from 20,000 coins, and the time of a quote
 #
 # Longer tests:
-#   make test-long  the slow variants that `make test` leaves out
+#   make test-long  the slow variants that CI leaves out
 #   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some; BUDGET=full searches for hours
 #   make extended-results  the table of those checks for this commit; runs none
 #   make advisories  look up the dependencies in the RustSec database
@@ -83,17 +84,17 @@ ifeq ($(shell $(SCRIPTS)/has.sh landlock; echo $$?),1)
 export HOLDFAST_SIGNER__CONFINEMENT__REQUIRE := false
 endif
 
-.PHONY: help adversary chaos crashes fuzz histories system system-build system-lint system-fuzz system-demo system-bench system-test system-sealed bitcoind moto p11-kit patroni database-test build demo test bench lint man clean
+.PHONY: help adversary chaos crashes fuzz histories system system-build system-lint system-fuzz system-demo system-bench system-test system-test-rest system-sealed bitcoind moto p11-kit patroni database-test build demo test bench lint man clean
 
 help:
 	@sed -n '/^$$/q; s/^# \?//p' Makefile
 
 # Installs the missing Debian packages for a target. Lists them first, and asks if there is a terminal.
-system-build system-lint system-fuzz system-demo system-bench system-test system-sealed:
+system-build system-lint system-fuzz system-demo system-bench system-test system-test-rest system-sealed:
 	@$(SCRIPTS)/system.sh $(@:system-%=%)
 
 # The packages for all targets.
-system: system-test
+system: system-test-rest
 
 # Finds a bitcoind on PATH, or builds one, once, into the user's cache directory.
 bitcoind: system-demo
@@ -104,16 +105,19 @@ moto: system-bench
 	@$(SCRIPTS)/moto.sh >/dev/null
 
 # Finds a p11-kit that is new enough, or downloads one, once, into the user's cache directory.
-p11-kit: system-test
+p11-kit: system
 	@$(SCRIPTS)/p11-kit.sh >/dev/null
 
 # Installs Patroni, once, into the user's cache directory.
-patroni: system-test
+patroni: system
 	@$(SCRIPTS)/patroni.sh >/dev/null
 
-.PHONY: tools build-tests test-core
+.PHONY: tools test-tools build-tests test-core test-rest
 tools:
 	@nice $(SCRIPTS)/tools.sh
+
+test-tools:
+	@nice $(SCRIPTS)/tools.sh test
 
 # Cargo runs CARGO_BUILD_JOBS compilers, whatever make's `--jobs` says.
 build: system-build
@@ -131,12 +135,20 @@ LONG_TESTS = $(shell grep '^\w' $(SCRIPTS)/long-tests.txt)
 build-tests: system-build
 	MAKEFLAGS= $(CARGO) build --workspace --bins --tests
 
+# Runs the tests that suites.txt gives to the target, or those that ONLY chooses from all.
+RUN_SUITE = $(PLAIN) $(SCRIPTS)/test.sh $(if $(ONLY),,--suite $@) --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
+
 # The set-up runs beside the build.
 test: system-test
 	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
-	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build-tests bitcoind tools
+	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build-tests bitcoind test-tools
 	$(if $(ONLY),,$(PLAIN) $(SCRIPTS)/doc-tests.sh $(SAME_FEATURES))
-	$(PLAIN) $(SCRIPTS)/test.sh --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
+	$(RUN_SUITE)
+
+test-rest: system-test-rest
+	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
+	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build-tests bitcoind tools
+	$(RUN_SUITE)
 
 CORE_TESTS := $(patsubst %,custody::pkcs11%::,_keys _processes _sealed) custody::pkcs11:: \
 	keys_stay::two_tokens:: takeovers::frozen:: p7_a_node_fails_over_on_pkcs11
@@ -149,7 +161,7 @@ test-core: system-demo
 	@$(SCRIPTS)/has.sh landlock || echo "The tests' signers were NOT CONFINED, because this kernel lacks the Landlock of Linux 6.7."
 
 .PHONY: test-long
-test-long: system-test
+test-long: system
 	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
 	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory build-tests bitcoind
 	$(PLAIN) $(SCRIPTS)/test.sh --workspace --tests -- $(LONG_TESTS)
@@ -209,7 +221,7 @@ liveness: system-demo
 	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_MINUTES=$$((($(or $(MINUTES),60) + 5) / 6)) \
 		$(CARGO) test --workspace --test postgres -- --nocapture p9_nothing_from_outside
 
-quarantine-test: system-test bitcoind build
+quarantine-test: system bitcoind build
 	HOLDFAST_PEERS=$(or $(PEERS),100) $(DEPLOYMENTS) --nocapture outsiders::crashes::p9_a_peer
 
 .PHONY: upgrade-test release-fixtures
@@ -227,28 +239,28 @@ release-fixtures: bitcoind
 		HOLDFAST_RELEASE=$$old $(CARGO) test --workspace --test interface -- --ignored
 
 # Starts no new history after the time is up. Plays THREADS of each kind at once, and each line names its seed.
-histories: system-test bitcoind build
+histories: system bitcoind build
 	HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_ROUNDS=$(or $(ROUNDS),10) \
 		HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),60))) HOLDFAST_THREADS=$(or $(THREADS),1) \
 		$(DEPLOYMENTS) --nocapture --test-threads 2 $(if $(filter withdrawals,$(ONLY)),,money_on_chain::random::) \
 		$(if $(filter ledger,$(ONLY)),,withdrawal_histories::p2_random)
 
 .PHONY: cold-test
-cold-test: system-test bitcoind build
+cold-test: system bitcoind build
 	$(DEPLOYMENTS) --include-ignored money_on_chain::cold::
 
 .PHONY: recoveries
-recoveries: system-test bitcoind build
+recoveries: system bitcoind build
 	HOLDFAST_LOSSES=$(ONLY) $(DEPLOYMENTS) --ignored --nocapture outages::losses:: $(if $(ONLY),,outages::old_image::)
 
 .PHONY: older-core-test bench-coins
-older-core-test: system-test build
+older-core-test: system build
 	older=$$($(SCRIPTS)/bitcoind.sh --older) && HOLDFAST_BITCOIND=$$older $(DEPLOYMENTS) money_on_chain:: high_fees::
 
 bench-coins: system-build
 	$(CARGO) test --release --package holdfast-wallet --lib -- --include-ignored --nocapture --test-threads 1 twenty_thousand
 
-chaos: system-test bitcoind patroni build
+chaos: system bitcoind patroni build
 	HOLDFAST_CHAOS_SEED=$(or $(SEED),2) HOLDFAST_CHAOS_MINUTES=$(or $(MINUTES),60) HOLDFAST_CHAOS_ONLY="$(ONLY)" \
 		$(DEPLOYMENTS) --nocapture --test-threads 1 chaos::$(if $(ONLY),p2_)
 
@@ -258,10 +270,10 @@ month-test: system-build
 		--package holdfast-signer --lib -- --ignored --nocapture guard::tests::month::
 
 .PHONY: day-test
-day-test: system-test bitcoind build
+day-test: system bitcoind build
 	HOLDFAST_OUR_CHANNELS=$(or $(OURS),80) $(DEPLOYMENTS) --ignored --nocapture day::p9_a_full_day
 
-database-test: system-test bitcoind patroni build
+database-test: system bitcoind patroni build
 	$(DEPLOYMENTS) --include-ignored --nocapture --test-threads $(or $(THREADS),1) database:: --skip ::database:: --skip _database::
 
 .PHONY: packages release package-test layout-test year-test helm-test aws-test
@@ -304,7 +316,7 @@ sealed-image: system-sealed
 $(SEALED)/test-base: | system-sealed
 	deploy/sealed/base.sh $@
 
-sealed-test: system-test system-sealed bitcoind build $(SEALED)/test-base
+sealed-test: system system-sealed bitcoind build $(SEALED)/test-base
 	programs=$$($(if $(PROGRAMS),echo '$(PROGRAMS)',$(if $(OPTIMIZED),$(LEAN_PROGRAMS),echo $(BUILT)/debug))) && \
 		PATH=$(abspath $(BUILT))/debug:$$PATH \
 		python3 -B deploy/sealed/check/story.py $(SEALED)/test-base "$$programs" "$$($(SCRIPTS)/bitcoind.sh)" $(ONLY)
@@ -312,7 +324,7 @@ sealed-test: system-test system-sealed bitcoind build $(SEALED)/test-base
 INTEROP = $(CARGO) test --workspace --test interop -- --ignored --nocapture --test-threads $(or $(THREADS),3)
 
 .PHONY: gateway-test
-gateway-test: system-test bitcoind build
+gateway-test: system bitcoind build
 	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema:: gateways::whole_graph::
 	HOLDFAST_ROUNDS=$(or $(ROUNDS),40) $(DEPLOYMENTS) --nocapture gateways::history::
 	$(INTEROP) gateway::

@@ -1,4 +1,5 @@
-# Runs .ci/run for each change. actionlint checks this file, but no hosted runner has run it.
+# Runs `make lint`, `make test` and `make test-rest` for each change, through .ci/run.
+# actionlint checks this file, but no hosted runner has run it.
 name: CI
 
 on:

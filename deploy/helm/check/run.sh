@@ -14,7 +14,7 @@ here=$(realpath "$(dirname "$0")") programs=$(realpath "$1") definitions=()
 for file in "${@:2}"; do definitions+=("$(realpath "$file")"); done
 
 # Installs Postgres and etcd without starting them.
-"$here/../../local/scripts/system.sh" test
+"$here/../../local/scripts/system.sh" test-rest
 missing=()
 # The buildah of Debian 13 only recommends netavark, but builds nothing without it.
 for package in buildah netavark runc umoci dnsmasq-base nftables socat ca-certificates; do

@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# system.sh build|lint|fuzz|demo|bench|test|sealed
+# system.sh build|lint|fuzz|demo|bench|test|test-rest|sealed
 #
 # Installs the Debian packages that this `make` target needs and that are missing. Lists them first, and asks if there is a
 # terminal. Stops the services that Debian starts with them. If no package is missing, it does nothing.
-# Outside CI, `test` goes on without a package that only some tests need.
+# Outside CI, `test` and `test-rest` go on without a package that only some tests need.
 set -euo pipefail
 
 scripts=$(dirname "$0")
@@ -40,11 +40,10 @@ to_lint() {
   need shellcheck 'checks the shell scripts'
   need prometheus 'checks metrics, alerts and dashboards'
   need python3-venv 'installs ruff and mypy'
-  local fetch='fetches actionlint, cargo-deny, cargo-nextest and p11-kit'
-  need curl "$fetch"
-  need unzip "$fetch"
-  need zstd "$fetch"
+  to_fetch 'actionlint, cargo-deny and p11-kit'
 }
+
+to_fetch() { for package in curl unzip zstd; do need "$package" "fetches $1"; done; }
 
 to_fuzz() {
   to_build
@@ -76,14 +75,21 @@ to_bench() {
 
 to_test() {
   to_demo
-  need git 'runs the checks for a release in a scratch repository'
   need procps 'freezes and kills Postgres'
   [ -n "${CI:-}" ] || is_optional=yes
-  need python3-venv 'installs moto, Patroni and clients of the gateway'
-  to_lint
+  to_fetch 'cargo-nextest, which runs the tests'
+  need python3-venv 'installs moto, which simulates AWS'
   need bsdutils 'gives a command a terminal'
-  need prometheus-alertmanager "gets a drill's test alert"
   need gdb "dumps the signer's memory, to search it for keys"
+  need openssl "issues and checks the certificates of Postgres' machines"
+  need strace 'shows what the confinement denies'
+}
+
+to_test_rest() {
+  need git 'runs the checks for a release in a scratch repository'
+  to_test
+  to_lint
+  need prometheus-alertmanager "gets a drill's test alert"
   need microsocks 'a SOCKS5 proxy between the node and its peers'
   need tor 'runs a private Tor network on this machine'
   need haproxy 'spreads peers over fronts, and forwards an onion service'
@@ -91,10 +97,8 @@ to_test() {
   need etcd-server "elects Postgres' primary"
   need etcd-client 'replaces a member of etcd'
   need pgbackrest 'archives and restores Postgres'
-  need openssl "issues the certificates of Postgres' machines"
   need npm 'installs ln-service, a client of the gateway'
   need python3-electrum 'a cold wallet that funds channels'
-  need strace 'shows what the confinement denies'
   need p11-kit 'serves a token from another process'
   need iproute2 'gives each part a network that a test can cut'
   need libfaketime "shifts one program's clock"
@@ -114,8 +118,8 @@ to_sealed() {
 
 purpose=${1:-}
 case $purpose in
-  build | lint | fuzz | demo | bench | test | sealed) "to_$purpose" ;;
-  *) echo "usage: system.sh build|lint|fuzz|demo|bench|test|sealed" >&2; exit 64 ;;
+  build | lint | fuzz | demo | bench | test | test-rest | sealed) "to_${purpose/-/_}" ;;
+  *) echo "usage: system.sh build|lint|fuzz|demo|bench|test|test-rest|sealed" >&2; exit 64 ;;
 esac
 [ ${#packages[@]} -gt 0 ] || exit 0
 

@@ -33,7 +33,7 @@ check() { # check <name> <arguments of make> <variable that changes what it test
   names+=("$1")
   arguments[$1]=$2 variables[$1]=${*:3}
 }
-check ci 'ci CI=true'
+check ci 'ci CI=true' # lint, test and test-rest
 check advisories advisories
 check long 'test-long CI=true'
 check ldk ldk-test

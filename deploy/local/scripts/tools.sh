@@ -1,6 +1,8 @@
 #!/usr/bin/env bash
+# tools.sh [test]
+#
 # Installs the tools and clients that some tests need, once, into the user's cache directory. If one cannot be installed,
-# test.sh skips its tests. In CI, that is an error.
+# test.sh skips its tests. In CI, that is an error. With `test`, it installs only what `make test` needs.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -10,6 +12,8 @@ try() {
   [ -z "${CI:-}" ]
 }
 
-for tool in moto p11-kit patroni; do try "$tool.sh"; done
+try moto.sh
+[ "${1:-}" != test ] || exit 0
+for tool in p11-kit patroni; do try "$tool.sh"; done
 for client in grpc lnbits nutshell; do try python.sh "$client"; done
 for client in balanceofsatoshis lightning ln-service; do try npm.sh "$client"; done

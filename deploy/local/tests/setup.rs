@@ -57,15 +57,26 @@ fn a_newer_compiler_is_found_or_asked_for() {
 fn a_broken_repository_and_a_conflict_do_not_stop_the_other_packages() {
     let apt = r#"lacks 'git|npm|jq'
         fake apt-get 'case $* in update* | *npm*) exit 100 ;; *--yes*) echo "$@" >installed ;; esac'"#;
-    expect(&format!("{apt}; system.sh test && cat installed"), 0, "--no-remove --yes git jq\n");
-    expect(&format!("{apt}; CI=true system.sh test"), 69, "cannot run without npm");
+    expect(&format!("{apt}; system.sh test-rest && cat installed"), 0, "--no-remove --yes git jq\n");
+    expect(&format!("{apt}; CI=true system.sh test-rest"), 69, "cannot run without npm");
+}
+
+#[test]
+fn make_test_installs_nothing_that_only_the_other_tests_need() {
+    let apt = r#"lacks 'chromium|etcd-server|gdb|npm|prometheus|tor'
+        fake apt-get 'case $* in *--yes*) echo "$@" >installed ;; esac'"#;
+    expect(&format!("{apt}; system.sh test && cat installed"), 0, "--no-remove --yes gdb\n");
+    let tools = r#"for tool in moto npm p11-kit patroni python; do fake $tool.sh "echo $tool >>~/installed"; done
+        mv bin/*.sh deploy/local/scripts"#;
+    expect(&format!("{tools}; tools.sh test; echo got $(cat installed)."), 0, "got moto.");
+    expect(&format!("{tools}; tools.sh; echo got $(uniq installed)."), 0, "got moto p11-kit patroni python npm.");
 }
 
 #[test]
 fn sudo_gets_the_proxy_and_may_refuse() {
     let user = r#"lacks git; fake id 'echo 1000'; fake sudo 'echo "$@"; false'"#;
-    expect(&format!("{user}; system.sh test"), 77, "as root: apt-get install --no-install-recommends git");
-    expect(&format!("{user}; http_proxy=unused system.sh test"), 77, "--preserve-env=http_proxy");
+    expect(&format!("{user}; system.sh test-rest"), 77, "as root: apt-get install --no-install-recommends git");
+    expect(&format!("{user}; http_proxy=unused system.sh test-rest"), 77, "--preserve-env=http_proxy");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use crate::chaos::{faults::Fault, finals::States};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Mode {
-    /// The fixed faults of `make test`, which must also pass on a loaded machine.
+    /// The fixed faults of `make test-rest`, which must also pass on a loaded machine.
     Short,
     /// Faults on an otherwise idle machine, where pauses must meet P10's deadline.
     Timed,

@@ -23,7 +23,7 @@
 //! A run fails if:
 //!
 //! - payments pause for longer than P10 allows, or the node does not report an outage. They may wait for the repair only if
-//!   a whole group is lost, or the leader's or the busy signer's clock is wrong. `make test` allows a minute in place of
+//!   a whole group is lost, or the leader's or the busy signer's clock is wrong. CI allows a minute in place of
 //!   15 seconds, because its machine may be busy;
 //! - a payment ends twice, leaves a final state, or ends differently for payer and payee;
 //! - a channel closes, or a program panics or ends without a fault;
