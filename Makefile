@@ -112,7 +112,7 @@ p11-kit: system
 patroni: system
 	@$(SCRIPTS)/patroni.sh >/dev/null
 
-.PHONY: tools test-tools build-tests test-core test-rest
+.PHONY: tools test-tools build-demo build-tests test-core test-rest
 tools:
 	@nice $(SCRIPTS)/tools.sh
 
@@ -123,10 +123,14 @@ test-tools:
 build: system-build
 	MAKEFLAGS= $(CARGO) build --workspace --bins
 
+# Only the programs that the demo runs. With --workspace, their dependencies get the same features as in the tests.
+build-demo: system-build
+	MAKEFLAGS= $(CARGO) build --workspace --bin holdfast $(patsubst %,--bin holdfast-%,demo front node signer $(if $(KEEP),gateway))
+
 # Builds bitcoind at the same time as Holdfast, with lower priority.
 demo: system-demo
 	@$(PLAIN) $(SCRIPTS)/obstacles.sh 3000
-	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory bitcoind build
+	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory bitcoind build-demo
 	@$(PLAIN) "$$($(SCRIPTS)/target.sh)/debug/holdfast-demo" $(if $(KEEP),--keep)
 
 LONG_TESTS = $(shell grep '^\w' $(SCRIPTS)/long-tests.txt)

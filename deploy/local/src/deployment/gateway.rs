@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_proto::pki::Issued;
 use hyper_util::rt::TokioIo;
 use rustix::process::Signal;
@@ -56,6 +56,7 @@ impl Deployment {
         fs::write(&configuration, content)?;
         add_to_configuration(&configuration, keys)?;
         let program = self.programs().gateway.clone();
+        ensure!(program.is_file(), "{} is missing: run 'make build' first", program.display());
         let launch = Launch::new(&program, ["run", "--config", &configuration.display().to_string()]);
         let gateway = Gateway { process: Process::new(name, launch, self.logs()), program, configuration, api, health };
         gateway.command(&["init"]).run()?;

@@ -44,12 +44,14 @@ impl Programs {
                 None => bail!("{name} is not beside {}: run 'cargo build --workspace --bins' first", exe.display()),
             }
         };
+        let cli = find("holdfast")?;
         Ok(Self {
             signer: find("holdfast-signer")?,
             node: find("holdfast-node")?,
             front: find("holdfast-front")?,
-            gateway: find("holdfast-gateway")?,
-            cli: find("holdfast")?,
+            // `make demo` builds it only with `KEEP=1`.
+            gateway: cli.with_file_name("holdfast-gateway"),
+            cli,
         })
     }
 }
