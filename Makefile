@@ -23,6 +23,7 @@
 #
 # Longer tests:
 #   make test-long  the slow variants that CI leaves out
+#   make flakes  the deployments of `make test`, or those with ONLY=text, under delays that bring out races; RUNS=3 seeds from SEED=n on
 #   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some; BUDGET=full searches for hours
 #   make extended-results  the table of those checks for this commit; runs none
 #   make advisories  look up the dependencies in the RustSec database
@@ -169,6 +170,12 @@ test-long: system
 	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
 	@$(PLAIN) $(MAKE) --jobs=2 --no-print-directory build-tests bitcoind
 	$(PLAIN) $(SCRIPTS)/test.sh --workspace --tests -- $(LONG_TESTS)
+
+.PHONY: flakes
+flakes: system-test
+	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
+	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build bitcoind test-tools
+	SEED='$(SEED)' RUNS='$(RUNS)' $(PLAIN) $(SCRIPTS)/flakes.sh $(ONLY)
 
 .PHONY: ci runner
 ci:

@@ -19,6 +19,7 @@ impl Turn {
         let file = File::options().create(true).truncate(false).write(true).open(&path);
         let lock = file.with_context(|| format!("opening {}", path.display()))?;
         lock.lock_shared().with_context(|| format!("locking {}", path.display()))?;
+        holdfast_local::delays::resume();
         Ok(Self { lock })
     }
 
@@ -27,6 +28,8 @@ impl Turn {
         let is_listed = std::env::var_os("NEXTEST_TEST_GROUP").is_none_or(|group| group == "alone");
         anyhow::ensure!(is_listed, "add this test to the group `alone` in .config/nextest.toml");
         // Two tests that kept their shares would wait for each other.
-        self.lock.unlock().and_then(|()| self.lock.lock()).context("waiting for the other tests to end")
+        self.lock.unlock().and_then(|()| self.lock.lock()).context("waiting for the other tests to end")?;
+        holdfast_local::delays::suspend();
+        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! The scripts behind `make test` and `make test-rest` run each test once, and name the ones that they skip.
+//! The scripts behind `make test`, `make test-rest` and `make flakes` run the right tests, and name those that they skip.
 
 use std::{env, process::Command};
 
@@ -56,6 +56,23 @@ fn a_test_that_cannot_run_is_skipped_and_named_only_by_its_own_suite_and_outside
 
     assert!(!expect(&format!("{lacking}; test.sh --suite test --"), 0, "runs kill::one").contains("NOT RUN"));
     expect(&format!("{lacking}; CI=true test.sh --suite test-rest --"), 0, "runs takeovers::cut_off::two");
+}
+
+#[test]
+fn flakes_tries_each_seed_and_says_how_to_repeat_a_failure() {
+    let setup = r#"printf '%s\n' 'holdfast-softhsm-tests: only' '# P3' '  kill:: p3_' 'rules: except' '  search::' >bin/suites.txt
+        fake test.sh 'echo "$HOLDFAST_DELAYS: $*."; case $HOLDFAST_DELAYS in
+            5) echo "        FAIL [   8.120s] (1/2) holdfast-softhsm-tests::deployments kill::one"; exit 100 ;;
+            6) echo "test kill::two ... FAILED"; exit 101 ;;
+            9) exit 101 ;;
+        esac'"#;
+    let flakes = |settings: &str, code, text| expect(&format!("{setup}; {settings}"), code, text);
+    flakes("SEED=1 flakes.sh", 0, "3: --workspace --test deployments -- kill:: p3_.\nno test has failed");
+    flakes("SEED=1 RUNS=1 flakes.sh tor", 0, "== seed 1\n1: --workspace --test deployments -- tor.\nno test");
+    let repeats = ":\n  make flakes ONLY=kill::one SEED=5 RUNS=1\n  make flakes ONLY=kill::two SEED=6 RUNS=1\n";
+    flakes("SEED=4 RUNS=4 flakes.sh", 1, repeats);
+    flakes("SEED=9 flakes.sh", 1, "seed 9 has ended before any test failed");
+    flakes("RUNS=0 flakes.sh", 64, "pass a whole number above 0");
 }
 
 #[test]

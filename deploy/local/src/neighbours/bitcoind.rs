@@ -306,6 +306,7 @@ impl Bitcoind {
 
     /// Calls any RPC of Bitcoin Core.
     pub async fn rpc(&self, method: &str, parameters: &[Value]) -> Result<Value> {
+        crate::delays::at(method).await;
         let credentials = BASE64_STANDARD.encode(format!("{RPC_USER}:{}", self.password));
         let endpoint = HttpEndpoint::for_host(self.host.ip().to_string()).with_port(self.rpc_port());
         let answer = RpcClient::new(&credentials, endpoint).call_method::<Json>(method, parameters).await;

@@ -1,5 +1,6 @@
 //! This machine: processes, ports, files, and waiting for them. Uses no other group.
 
+pub mod delays;
 pub mod distance;
 pub mod files;
 pub mod host;

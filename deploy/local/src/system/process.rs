@@ -73,13 +73,14 @@ impl Process {
         };
         let mut command = self.launch.command();
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
-        *child = Some(spawn(command).with_context(|| format!("starting {}", self.name))?);
+        let started = child.insert(spawn(command).with_context(|| format!("starting {}", self.name))?);
+        crate::delays::include(&self.name, started.id());
         Ok(())
     }
 
     /// The process id, unless it was never started or was killed.
     pub fn pid(&self) -> Option<u32> {
-        self.child().as_ref().map(Child::id)
+        self.child().as_ref().map(Child::id).inspect(|pid| crate::delays::spare(*pid))
     }
 
     /// Its exit status, or `None` while it runs.
@@ -100,6 +101,7 @@ impl Process {
         if let Some(status) = child.try_wait()? {
             bail!("{} has ended already ({status})", self.name);
         }
+        crate::delays::spare(child.id());
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).ok_or_else(|| anyhow!("not a process id"))?;
         // While we hold the lock nobody reaps the child, so its id cannot belong to another process.
         rustix::process::kill_process(pid, signal).with_context(|| format!("signalling {}", self.name))
@@ -109,6 +111,7 @@ impl Process {
     pub fn kill(&self) -> Result<()> {
         if let Some(mut child) = self.child().take() {
             child.kill()?;
+            crate::delays::spare(child.id());
             child.wait()?;
         }
         Ok(())

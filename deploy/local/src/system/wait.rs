@@ -46,12 +46,16 @@ pub async fn wait_for<T>(
     deadline: Duration,
     mut probe: impl AsyncFnMut() -> Result<Probe<T>>,
 ) -> Result<T> {
+    crate::delays::at(what).await;
     let began = Instant::now();
     let end = began + deadline;
     let mut seen = "nothing".to_owned();
     loop {
         match timeout(end.saturating_duration_since(Instant::now()), probe()).await {
-            Ok(Ok(Probe::Ready(value))) => return Ok(value),
+            Ok(Ok(Probe::Ready(value))) => {
+                crate::delays::at(what).await;
+                return Ok(value);
+            }
             Ok(Ok(Probe::Waiting(state))) => seen = state,
             Ok(Err(error)) if is_unanswered(&error) => seen = format!("{error:#}"),
             Ok(Err(error)) => return Err(error.context(format!("stopped waiting for {what}"))),
