@@ -76,6 +76,8 @@ const PACE: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(2);
 /// The same for a failure, which does depend on them.
 const PATIENCE_FOR_FAILURE: Duration = Duration::from_secs(10);
+/// How long a transaction waits for that before its signature. It holds up the wallet's other transactions meanwhile.
+const PATIENCE_FOR_SEND: Duration = Duration::from_secs(5);
 
 pub struct Restore {
     kv: Arc<BufferedKv>,
@@ -95,6 +97,8 @@ struct State {
     has_changed: bool,
     /// The first count that covers every failure so far.
     covers_failures: u64,
+    /// The first count that covers every pending transaction so far.
+    covers_sends: u64,
     /// The signers' record, while it is ahead of the database.
     ahead: Option<Progress>,
     /// The signers' record, while it has a restore of the whole node that this database has not accepted.
@@ -148,8 +152,9 @@ impl Restore {
             count,
             indexes: indexes(&signers),
             has_changed: false,
-            // The last leader may have stopped between a failure and its report.
+            // The last leader may have stopped before it reported a failure or a pending transaction.
             covers_failures: count.saturating_add(1),
+            covers_sends: count.saturating_add(1),
             ahead: (signers.count > count).then_some(signers),
             channels: kv.names(CHANNELS).into_iter().filter_map(doubt).collect(),
             old_image: None,
@@ -407,6 +412,19 @@ impl Restore {
             true => Ok(()),
             false => Err(Error::unavailable("no signer has recorded the outcome yet: repeat the call")),
         }
+    }
+
+    /// Notes that a transaction has become pending. Call it after you have stored its record.
+    pub fn began_send(&self) {
+        let mut state = self.state();
+        state.covers_sends = state.count.saturating_add(1);
+    }
+
+    /// Waits until the signers would notice a database that lacks a pending transaction, and so would pay it again.
+    /// Returns false if that takes too long, or if the node is held.
+    pub async fn may_sign_sends(&self) -> bool {
+        let count = self.state().covers_sends;
+        self.behind().is_none() && self.is_reported_within(count, PATIENCE_FOR_SEND).await && self.behind().is_none()
     }
 
     async fn is_reported_within(&self, next: u64, patience: Duration) -> bool {

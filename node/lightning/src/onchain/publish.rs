@@ -2,7 +2,8 @@
 //!
 //! 1. The caller takes the turn, builds the transaction, and [asks bitcoind](crate::calls::mempool).
 //! 2. The unsigned transaction is committed. After that, no cancellation or revocation stops it.
-//! 3. The signers sign it. After an error or a takeover, the leader asks for the same signature again.
+//! 3. The signers record that commit's [count](crate::restore), so that no database can lose it unnoticed. Then they sign.
+//!    After an error or a takeover, the leader asks for the same signature again.
 //! 4. The signed transaction is committed, and then broadcast at each block, whatever bitcoind says.
 //!
 //! The node gives up after step 2 only if the signers refuse and have never signed it, or if it has lost a coin.
@@ -61,8 +62,10 @@ impl Onchain {
     /// Step 1. Pending transactions go first, because the next one may need their change.
     pub(super) async fn turn(&self) -> Turn<'_> {
         let turn = self.calls.turn_to_pay_out().await;
-        for mut pending in PendingSend::all(&self.kv).into_iter().filter(|it| !it.is_signed) {
-            if let Err(error) = self.resume_pending(&mut pending).await {
+        let unsigned: Vec<_> = PendingSend::all(&self.kv).into_iter().filter(|it| !it.is_signed).collect();
+        let may_sign = !unsigned.is_empty() && self.channels.restore.may_sign_sends().await;
+        for mut pending in unsigned {
+            if may_sign && let Err(error) = self.resume_pending(&mut pending).await {
                 tracing::debug!(%error, txid = %pending.tx.compute_txid(), "cannot send a pending transaction");
             }
             if !pending.is_signed && pending.is_stored(&self.kv) {
@@ -92,6 +95,11 @@ impl Onchain {
         let mut pending =
             block_in_place(|| self.calls.queue().with_state(|locked| self.begin(locked, coins, details)))?;
         self.calls.committed().await?;
+        // An operator may accept a loss during the wait, which ends it.
+        if !self.channels.restore.may_sign_sends().await || !pending.is_stored(&self.kv) {
+            tracing::warn!(txid = %pending.tx.compute_txid(), "a transaction waits for the signers to record its commit");
+            return Err(pending.error());
+        }
         let tx = self.sign(&mut pending, false).await?;
         // Only now, or the next withdrawal would find neither these coins nor their change.
         drop(turn);
@@ -121,6 +129,7 @@ impl Onchain {
             }
         }
         pending.put(locked, &self.kv);
+        self.channels.restore.began_send();
         reserved.kept = true;
         Ok(pending)
     }

@@ -91,6 +91,11 @@ impl Server {
     fn answer(&self, method: &str, params: &Value) -> Option<Answer> {
         match method {
             "sendrawtransaction" => return Some(self.submit(deserialize_hex(params[0].as_str().unwrap()).unwrap())),
+            // The node tests only transactions with placeholder signatures, and this mempool has no policy.
+            "testmempoolaccept" => {
+                let verdict = json!({ "allowed": false, "reject-reason": "mempool-script-verify-flag-failed" });
+                return Some(Answer::Result(json!([verdict])));
+            }
             "getblock" => self.fetched.lock().unwrap().push(from_value(params[0].clone()).unwrap()),
             _ => {}
         }

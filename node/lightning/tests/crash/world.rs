@@ -32,6 +32,7 @@ mod stakes;
 mod sweeps;
 mod trips;
 mod unfunded;
+mod withdrawals;
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},

@@ -1,0 +1,95 @@
+//! A withdrawal that lost commits have sent on chain is neither denied nor paid again.
+
+use std::future::pending;
+
+use bitcoin::{Address, Network, Script, Transaction, consensus::encode::deserialize_hex};
+use holdfast_proto::{
+    error::Error,
+    node::v1,
+    signer::v1::{Payout, order::What},
+};
+
+use super::World;
+use crate::{commits::Order, plan, signer::Heard};
+
+const AMOUNT_SAT: u64 = 1_000_000;
+
+/// The primary of Postgres dies right after the signature, so the signers hear of no later commit.
+#[test]
+fn p6_a_failover_that_loses_a_signed_withdrawal_holds_the_node() {
+    let mut world = World::with_ordered_withdrawal();
+    let standby = world.store.back_up();
+    let (node, recorded, heard) = (world.ours.node.clone(), world.around.progress.clone(), world.signer.heard());
+    let before = signatures(&heard);
+    let reporting = world.around.bitcoind.runtime.spawn(async move {
+        loop {
+            let progress = node.next_progress().await;
+            if signatures(&heard) > before {
+                return pending::<()>().await;
+            }
+            *recorded.lock().unwrap() = progress;
+            node.restore().reported(progress);
+        }
+    });
+    let sent = world.call(world.withdrawal()).unwrap();
+    reporting.abort();
+    world.quiesce();
+    assert!(world.chain.lock().unwrap().knows(&transaction(&sent).compute_txid()));
+
+    world.restore(standby);
+    assert!(world.ours.node.restore().behind().is_some(), "a repeat would pay again");
+}
+
+#[test]
+fn p6_no_leader_has_a_withdrawal_signed_before_the_signers_have_recorded_its_commit() {
+    let mut world = World::with_ordered_withdrawal();
+    let heard = world.signer.heard();
+    let before = signatures(&heard);
+    for leader in ["the first", "the next"] {
+        let answer = world.call(world.withdrawal());
+        assert!(matches!(&answer, Err(Error::Unavailable { what, .. }) if what.contains("is pending")), "{answer:?}");
+        assert_eq!(signatures(&heard), before, "{leader} leader has asked for a signature");
+        world.crash();
+    }
+    let sent = world.witness(world.withdrawal()).unwrap();
+    assert_eq!(world.witness(world.withdrawal()).unwrap().txid, sent.txid);
+    assert_eq!(signatures(&heard), before + 1);
+}
+
+impl World {
+    fn with_ordered_withdrawal() -> Self {
+        let world = Self::new(plan(2, Order::Right));
+        let script_pubkey = payee().script_pubkey().into_bytes();
+        world.ours.keys.order(What::Payout(Payout { script_pubkey, amount_sat: AMOUNT_SAT }));
+        world
+    }
+
+    /// Calls today's leader, always under the same key.
+    fn withdrawal(&self) -> impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + use<> {
+        let node = self.ours.node.clone();
+        async move { node.onchain.send(request()).await }
+    }
+}
+
+fn request() -> v1::SendCoinsRequest {
+    v1::SendCoinsRequest {
+        address: payee().to_string(),
+        amount_sat: Some(AMOUNT_SAT.cast_signed()),
+        fee_rate_sat_per_vb: Some(2.0),
+        idempotency_key: "payout".into(),
+        ..Default::default()
+    }
+}
+
+fn payee() -> Address {
+    Address::p2wsh(Script::new(), Network::Regtest)
+}
+
+fn transaction(sent: &v1::SendCoinsResponse) -> Transaction {
+    deserialize_hex(&sent.transaction).unwrap()
+}
+
+/// Counts how often the node has asked the signer to sign for the wallet.
+fn signatures(heard: &Heard) -> u64 {
+    heard.calls.lock().unwrap().get("sign_wallet_psbt").copied().unwrap_or(0)
+}
