@@ -4,6 +4,7 @@ use std::fmt;
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{
+    doubt::MayBeDone,
     error::Error,
     tls::{ConnectError, ConnectFailure},
 };
@@ -57,7 +58,11 @@ impl Failure {
             return failure;
         }
         let answered = !status.details().is_empty();
-        match Error::from(status.clone()) {
+        let error = Error::from(status.clone());
+        if let Some(doubt) = MayBeDone::in_error(&error) {
+            return Self::new(Exit::TryAgain, doubt.to_string());
+        }
+        match error {
             Error::Refused { rule, why } => Self::refused(&rule, &why),
             Error::Misuse { field, why } => {
                 Self { field: Some(field.clone()), ..Self::new(Exit::Data, format!("{field}: {why}")) }

@@ -21,6 +21,7 @@
 //! Uses `commit`.
 
 mod image;
+mod may_be_done;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -40,6 +41,7 @@ use tokio::{
     time::timeout,
 };
 
+pub use self::may_be_done::{GUARD_BEHIND, may_be_done};
 use crate::{
     clock::since_epoch,
     commit::{kv::BufferedKv, queue::CommitLock},
@@ -179,15 +181,17 @@ impl Restore {
     pub fn admit(&self) -> Result<(), Error> {
         // In this order, because the last peer's proof holds the node before the listening ends.
         let heard = self.must_have_heard();
-        let Some(why) = self.behind() else { return heard };
+        self.why_held().map_or(heard, |why| Err(Error::refused(DATABASE_BEHIND, why)))
+    }
+
+    /// Explains the hold to a caller, with its remedy.
+    fn why_held(&self) -> Option<String> {
+        let why = self.behind()?;
         let remedy = match self.is_guard_held() {
             true => image::REMEDY,
             false => "put back a newer copy, or run `holdfast database accept-loss`",
         };
-        Err(Error::refused(
-            DATABASE_BEHIND,
-            format!("{why}, so this request may have been carried out before: {remedy}"),
-        ))
+        Some(format!("{why}, so this request may have been carried out before: {remedy}"))
     }
 
     /// The wallet's next indexes according to the signers, while they are ahead of the database.

@@ -29,6 +29,11 @@ impl ApiCalls {
         self.0.quarantine.must_admit(&request)?;
         blamed(request, call).await.inspect(|_| self.0.restore().changed())
     }
+
+    /// Passes on the answer of a call that spends, unless it denies what lost records may have carried out.
+    fn spent<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
+        answer.map_err(|error| self.0.restore().doubt_refusal(error))
+    }
 }
 
 #[async_trait]
@@ -108,19 +113,19 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
-        self.recorded(Suspect::request(&request), self.0.channels.open(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.channels.open(request)).await)
     }
 
     async fn open_channels(&self, request: v1::OpenChannelsRequest) -> Result<v1::Funding, Error> {
-        self.recorded(Suspect::request(&request), self.0.channels.open_many(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.channels.open_many(request)).await)
     }
 
     async fn propose_funding(&self, request: v1::ProposeFundingRequest) -> Result<v1::Funding, Error> {
-        self.recorded(Suspect::request(&request), self.0.channels.propose_funding(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.channels.propose_funding(request)).await)
     }
 
     async fn publish_funding(&self, request: v1::PublishFundingRequest) -> Result<v1::Funding, Error> {
-        self.recorded(Suspect::request(&request), self.0.channels.publish_funding(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.channels.publish_funding(request)).await)
     }
 
     async fn cancel_funding(&self, request: v1::CancelFundingRequest) -> Result<v1::Funding, Error> {
@@ -152,17 +157,17 @@ impl LeaderCalls for ApiCalls {
 
     async fn pay_invoice(&self, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayInvoiceRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.sending.pay(request, None)).await
+        self.spent(self.recorded(suspect, self.0.payments.sending.pay(request, None)).await)
     }
 
     async fn pay_offer(&self, request: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayOfferRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.offers.pay_offer(request, None)).await
+        self.spent(self.recorded(suspect, self.0.payments.offers.pay_offer(request, None)).await)
     }
 
     async fn send_keysend(&self, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::SendKeysendRequest { wait: None, ..request.clone() });
-        self.recorded(suspect, self.0.payments.sending.keysend(request, None)).await
+        self.spent(self.recorded(suspect, self.0.payments.sending.keysend(request, None)).await)
     }
 
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
@@ -182,7 +187,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn create_refund(&self, request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.offers.create_refund(request, None)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.payments.offers.create_refund(request, None)).await)
     }
 
     async fn claim_refund(&self, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error> {
@@ -227,7 +232,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
-        self.recorded(Suspect::request(&request), self.0.submit(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.submit(request)).await)
     }
 
     async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
@@ -300,9 +305,9 @@ impl LeaderCalls for ApiCalls {
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         // After an earlier restore, `unless_lost` would answer even while the node is held for another.
-        self.0.restore().admit_soon().await?;
+        self.spent(self.0.restore().admit_soon().await)?;
         let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
-        self.0.onchain.unless_lost(&request, Box::pin(send)).await
+        self.spent(self.0.onchain.unless_lost(&request, Box::pin(send)).await)
     }
 
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
@@ -313,14 +318,14 @@ impl LeaderCalls for ApiCalls {
         &self,
         request: v1::BumpTransactionRequest,
     ) -> Result<v1::BumpTransactionResponse, Error> {
-        self.recorded(Suspect::request(&request), self.0.onchain.bump(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.bump(request)).await)
     }
 
     async fn consolidate_coins(
         &self,
         request: v1::ConsolidateCoinsRequest,
     ) -> Result<v1::ConsolidateCoinsResponse, Error> {
-        self.recorded(Suspect::request(&request), self.0.onchain.consolidate(request)).await
+        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.consolidate(request)).await)
     }
 
     async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error> {

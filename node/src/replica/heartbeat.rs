@@ -116,7 +116,9 @@ pub(super) async fn report_progress(node: Arc<LightningNode>, heartbeat: Arc<Hea
         let progress = node.next_progress().await;
         loop {
             let (signers, request) = (signers.clone(), heartbeat.request(Some(progress)));
-            if matches!(spawn_blocking(move || signers.keep_term(request)).await, Ok(Ok(_))) {
+            if let Ok(Ok(answer)) = spawn_blocking(move || signers.keep_term(request)).await {
+                // Before the report lets a client hear of a failure.
+                node.restore().saw_old_copies(answer.old_copies.unwrap_or_default());
                 break;
             }
             sleep(RETRY).await;

@@ -46,10 +46,12 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     assert!(scene.info().await.unwrap().database_behind.contains("has lost commits"));
     let metrics = web::get(&scene.leader().await.unwrap().0.health(), "/metrics").await.unwrap().body;
     assert_eq!(web::metric(&metrics, "holdfast_database_behind"), Some(1.0));
-    for command in [&send[..], &["address"], &["pay", &bob.invoice(1000, "held").await.unwrap()]] {
+    let pay = ["pay", &bob.invoice(1000, "held").await.unwrap()];
+    let open = ["channel", "open", &bob.node_id().to_string(), "100000sat"];
+    for (command, exit) in [(&send[..], 75), (&["address"], 77), (&pay, 75), (&open, 75)] {
         let Output { status, stderr, .. } = scene.cli(command);
         let said = String::from_utf8_lossy(&stderr);
-        assert!(status.code() == Some(77) && said.contains("database-behind"), "{command:?}: {said}");
+        assert!(status.code() == Some(exit) && said.contains("database-behind"), "{command:?}: {said}");
     }
     let channels = scene.channels().await.unwrap();
     let shown: Vec<_> = channels.iter().map(|channel| (channel.state(), channel.outbound_msat)).collect();

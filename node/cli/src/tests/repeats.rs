@@ -55,6 +55,16 @@ async fn a_request_that_waits_for_approval_has_not_failed_when_no_replica_leads(
     assert!(failure.hint.is_some_and(|hint| hint.contains("--idempotency-key k1")));
 }
 
+#[tokio::test]
+async fn a_payment_that_lost_commits_may_have_made_has_an_unknown_outcome() {
+    let trouble = Some(holdfast_proto::doubt::MayBeDone::new("database-behind", "it may be paid").into());
+    let trust = Trust::new();
+    let (endpoint, _stop) = trust.start(Fake { trouble, ..Fake::leading() }).await;
+    let failure = outwait(&trust, &[&endpoint], &["pay", "lnbcrt1x", "--idempotency-key", "k1"]).await;
+    assert!(failure.exit == Exit::TryAgain && failure.message.contains("database-behind"), "{failure}");
+    assert!(failure.hint.is_some_and(|hint| hint.contains("--idempotency-key k1")));
+}
+
 /// A leader that dies between taking a request and answering it.
 struct Dying {
     endpoint: String,

@@ -1,7 +1,7 @@
 //! Code shared by all operator calls. A call returns only after its changes are committed (P2), a request with an
 //! idempotency key is executed once, and a handover refuses all requests for changes. The signer approves all spending.
 //!
-//! Uses `commit`, the store, the signer, the wallet and the chain.
+//! Uses `commit`, `restore`, the store, the signer, the wallet and the chain.
 
 pub mod backlog;
 pub mod idempotency;

@@ -3,13 +3,17 @@
 use holdfast_model::Effect;
 use holdfast_proto::{
     Message,
+    doubt::MayBeDone,
     error::Error,
     node::{timestamp, v1},
 };
 use serde::{Deserialize, Serialize};
 
 use super::idempotency::fingerprint;
-use crate::commit::{kv::BufferedKv, queue::CommitLock};
+use crate::{
+    commit::{kv::BufferedKv, queue::CommitLock},
+    restore::may_be_done,
+};
 
 /// A trigger in the database turns each new state into an event.
 const WITHDRAWALS: &str = "withdrawals";
@@ -101,7 +105,8 @@ impl Withdrawal {
     pub fn error(&self) -> Error {
         match self.state {
             State::Failed => Error::refused(&self.rule, &self.reason),
-            State::Unknown => Error::Internal(self.reason.clone()),
+            State::Unknown if self.rule.is_empty() => may_be_done(&self.reason),
+            State::Unknown => MayBeDone::new(&self.rule, &self.reason).into(),
             _ => Error::unavailable("a withdrawal waits under this key: repeat the call with send_when_approved"),
         }
     }

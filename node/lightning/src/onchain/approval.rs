@@ -37,6 +37,7 @@ use crate::{
     channels::reserve::RESERVE_UNCONFIRMED,
     clock::unix_now,
     commit::queue::CommitLock,
+    restore::{GUARD_BEHIND, Restore},
 };
 
 const LOOK: Duration = Duration::from_secs(1);
@@ -71,7 +72,7 @@ impl Onchain {
             let (began, place) = (Instant::now(), places.acquire().await);
             if self.calls.must_run().and(self.channels.restore.admit()).is_ok()
                 && let Err(error) = self.resume(&key, it.token).await
-                && let Err(error) = self.change_withdrawal(&key, |it| note(it, &error))
+                && let Err(error) = self.change_withdrawal(&key, |it| note(it, &self.channels.restore, error))
             {
                 tracing::error!(%error, "cannot record the state of a withdrawal");
             }
@@ -146,7 +147,7 @@ impl Onchain {
             label: request.label.clone(),
             ..Withdrawal::default()
         };
-        note(&mut new, pending);
+        note(&mut new, &self.channels.restore, pending.clone());
         let store = |locked: &CommitLock<'_>| {
             match Withdrawal::get(&self.kv, &request.idempotency_key)? {
                 Some(it) if !it.may_be_sent() => return Err(it.error()),
@@ -219,8 +220,15 @@ impl Onchain {
 }
 
 /// Records why a step has not sent it. Nobody may be there to try again, so a temporary refusal must not end it.
-fn note(it: &mut Withdrawal, error: &Error) {
-    match error {
+fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
+    // A guard that has lost records may have lost a rejection, so it must not be sent. It may also have lost a signature.
+    if matches!(&error, Error::Refused { rule, .. } if rule == GUARD_BEHIND) {
+        it.fail(GUARD_BEHIND, "the signers have lost records, and it may be sent: look for it on the chain");
+        it.state = State::Unknown;
+        return;
+    }
+    let error = restore.doubt_refusal(error);
+    match &error {
         Error::Refused { rule, why } => match rule.as_str() {
             PENDING | "paused" => it.reason.clone_from(why),
             RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
@@ -261,13 +269,14 @@ mod tests {
     use holdfast_wallet::WalletError;
 
     use super::*;
-    use crate::onchain::errors::wallet_error;
+    use crate::{commit::kv::BufferedKv, onchain::errors::wallet_error};
 
     #[test]
     fn only_a_lasting_refusal_ends_a_waiting_withdrawal() {
+        let restore = Restore::load(Arc::new(BufferedKv::new(Arc::default(), [])), Default::default());
         let after = |error: Error| {
             let mut it = Withdrawal::default();
-            note(&mut it, &error);
+            note(&mut it, &restore, error);
             if it.is_failing() { State::Failed } else { it.state }
         };
         let sat = Amount::ONE_SAT;
@@ -277,9 +286,11 @@ mod tests {
         for error in [Error::refused("identity", ""), Error::refused("paused", ""), Error::unavailable("bitcoind")] {
             assert_eq!(after(error), State::Waiting);
         }
-        // A guard that has lost records may have lost a rejection.
-        for rule in ["quorum", "order", "guard-behind"] {
+        for rule in ["quorum", "order"] {
             assert_eq!(after(Error::refused(rule, "")), State::Failed);
         }
+        assert_eq!(after(Error::refused("guard-behind", "")), State::Unknown, "lost records may have sent it");
+        restore.note_stale(lightning::ln::types::ChannelId([1; 32]));
+        assert_eq!(after(Error::refused("order", "")), State::Waiting, "a held node denies nothing");
     }
 }

@@ -18,7 +18,7 @@ use super::{Onchain, send::answer};
 use crate::{
     calls::{mempool::unavailable, pending::PendingSend},
     gateways::is_denial,
-    restore::MAY_BE_LOST,
+    restore::{MAY_BE_LOST, may_be_done},
 };
 
 impl Onchain {
@@ -37,13 +37,13 @@ impl Onchain {
             return send.await;
         }
         if request.order.is_empty() && !key.is_empty() && restore.is_undecided() {
-            return Err(Error::Internal(MAY_BE_LOST.into()));
+            return Err(may_be_done(MAY_BE_LOST));
         }
         let outcome = self.calls.outcome_of_order(&request.order).await.map_err(cannot_tell)?;
         match outcome.state() {
             OrderState::Unknown | OrderState::Unpaid if restore.may_lack_orders() => {
                 let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
-                Err(Error::Internal(format!("the lost guard may have signed this withdrawal: {remedy}")))
+                Err(may_be_done(format!("the lost guard may have signed this withdrawal: {remedy}")))
             }
             OrderState::Unknown | OrderState::Unpaid => send.await,
             OrderState::Uncertain => Err(may_be_sent("the signers cannot tell")),
@@ -123,7 +123,7 @@ fn cannot_tell(error: Error) -> Error {
 
 fn may_be_sent(why: impl Display) -> Error {
     let remedy = "ask again after the next block, or look for it in the signers' journal";
-    Error::Internal(format!("the database has lost this withdrawal, and it may be sent ({why}): {remedy}"))
+    may_be_done(format!("the database has lost this withdrawal, and it may be sent ({why}): {remedy}"))
 }
 
 fn coin(outcome: &OrderOutcome) -> Option<OutPoint> {

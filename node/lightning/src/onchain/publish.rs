@@ -28,13 +28,12 @@ use crate::{
         waiting::Withdrawal,
     },
     commit::queue::CommitLock,
+    restore::GUARD_BEHIND,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The namespace in which version 0.6 kept the coins of its attempts. The signers know them too.
 const FORMER_ATTEMPTS: &str = "unsent-withdrawals";
-/// The signers refuse under this rule while their guard can neither tell nor record anything.
-const GUARD_BEHIND: &str = "guard-behind";
 
 /// The right to build and sign the wallet's next transaction.
 pub(super) type Turn<'a> = MutexGuard<'a, ()>;

@@ -23,7 +23,7 @@ use crate::{
     },
     clock::unix_now,
     commit::queue::CommitLock,
-    restore::MAY_BE_LOST,
+    restore::{MAY_BE_LOST, may_be_done},
 };
 
 /// Every replica holds the records in memory.
@@ -56,7 +56,7 @@ impl Onchain {
             // Only the key of a failed withdrawal has its request as its result.
             None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
                 if self.channels.restore.is_undecided() {
-                    return Err(Error::Internal(MAY_BE_LOST.into()));
+                    return Err(may_be_done(MAY_BE_LOST));
                 }
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }

@@ -19,9 +19,9 @@ use crate::{
 
 impl LightningNode {
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
-        let outcome = self.carry_out(request).await;
+        let outcome = self.carry_out(request).await.map_err(|error| self.restore().doubt_refusal(error));
         if outcome.as_ref().map_or_else(is_denial, has_failed) {
-            self.restore().failures_witnessed().await?;
+            self.failures_are_final().await.map_err(|error| self.restore().doubt_refusal(error))?;
         }
         let answer = match outcome {
             Err(Error::Refused { rule, why: reason }) => {
@@ -118,9 +118,15 @@ impl LightningNode {
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
         };
         if confirms_failures {
-            self.restore().failures_witnessed().await?;
+            self.failures_are_final().await?;
         }
         Ok(v1::FenceResponse { payment: row.map(payment_message) })
+    }
+
+    /// Waits until the signers have recorded the failures so far. Their answer may tell that the node is an old image.
+    async fn failures_are_final(&self) -> Result<(), Error> {
+        self.restore().failures_witnessed().await?;
+        self.restore().admit()
     }
 }
 

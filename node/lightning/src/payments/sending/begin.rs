@@ -33,7 +33,7 @@ use crate::{
     gateways::{Subject, Submission, is_denial},
     payments::records::payment_message,
     quarantine::{Suspect, trail::blame},
-    restore::MAY_BE_LOST,
+    restore::{MAY_BE_LOST, may_be_done},
 };
 
 /// A payment that a caller asks for.
@@ -185,7 +185,7 @@ impl Sending {
                 Some(outgoing.record(job.clone(), Stage::Unapproved { order: hex::encode(order) }))
             }
             // A repetition would be a second refund, and the signers cannot recognise it.
-            Start::Refund(_) if self.restore.is_undecided() => return Err(Error::Internal(MAY_BE_LOST.into())),
+            Start::Refund(_) if self.restore.is_undecided() => return Err(may_be_done(MAY_BE_LOST)),
             _ => None,
         };
         if let Some(record) = doubtful
@@ -207,7 +207,7 @@ impl Sending {
             Err(error) => {
                 // Its invoice may be lost too, or have expired since it was paid.
                 if is_internal && self.restore.is_undecided() {
-                    return Err(Error::Internal(format!("{error}, but {MAY_BE_LOST}")));
+                    return Err(may_be_done(format!("{error}, but {MAY_BE_LOST}")));
                 }
                 if outgoing.submission.is_some() && is_denial(&error) {
                     place.block(|| queue.with_state(|_| self.turn_away(outgoing, &error))).await;

@@ -37,7 +37,7 @@ use crate::{
     commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::records::{part_message, payment_message},
-    restore::MAY_BE_LOST,
+    restore::{MAY_BE_LOST, may_be_done},
 };
 
 /// The routes say what they cost, and nothing is tried again.
@@ -109,7 +109,7 @@ impl Sending {
         self.imported.must_not_contain(id, Direction::Outbound).await?;
         let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, 0, NO_BUDGET);
         if !joins && self.repeats_lost(id, &record, status.is_some()).await? {
-            return Err(Error::Internal(MAY_BE_LOST.into()));
+            return Err(may_be_done(MAY_BE_LOST));
         }
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
