@@ -16,12 +16,14 @@
 //!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
-//! If the guard went back in time together with the database, only the peers can tell: see [`image`].
+//! If the guard went back in time together with the database, only the peers can tell, or the chain: see [`image`] and
+//! [`unknown_payment`].
 //!
 //! Uses `commit`.
 
 mod image;
 mod may_be_done;
+mod unknown_payment;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -105,6 +107,8 @@ struct State {
     ahead: Option<Progress>,
     /// The signers' record, while it has a restore of the whole node that this database has not accepted.
     old_image: Option<OldCopies>,
+    /// The txid of a payment from the wallet that the database has lacked, until an operator accepts that loss.
+    unknown_payment: Option<String>,
     channels: BTreeMap<ChannelId, Doubt>,
     /// The channels that the signers lack. Each leader finds them anew, so they are not stored.
     forgotten: BTreeMap<ChannelId, Forgotten>,
@@ -160,6 +164,7 @@ impl Restore {
             ahead: (signers.count > count).then_some(signers),
             channels: kv.names(CHANNELS).into_iter().filter_map(doubt).collect(),
             old_image: None,
+            unknown_payment: unknown_payment::stored(&kv),
             forgotten: BTreeMap::new(),
             waiting: BTreeSet::new(),
         };
@@ -187,9 +192,12 @@ impl Restore {
     /// Explains the hold to a caller, with its remedy.
     fn why_held(&self) -> Option<String> {
         let why = self.behind()?;
-        let remedy = match self.is_guard_held() {
-            true => image::REMEDY,
-            false => "put back a newer copy, or run `holdfast database accept-loss`",
+        let remedy = if self.is_guard_held() {
+            image::REMEDY
+        } else if self.has_only_unknown_payment() {
+            unknown_payment::REMEDY
+        } else {
+            "put back a newer copy, or run `holdfast database accept-loss`"
         };
         Some(format!("{why}, so this request may have been carried out before: {remedy}"))
     }
@@ -208,6 +216,7 @@ impl Restore {
         if let Some(signers) = state.old_image.take() {
             self.accept_image(signers);
         }
+        self.accept_unknown_payment(&mut state);
         if let Some(signers) = state.ahead.take() {
             // The lost copy may have a count that it never reported. From now on, that copy is behind this one.
             self.set_count(&mut state, signers.count.saturating_add(1));
@@ -355,7 +364,7 @@ impl Restore {
 
     pub fn doubt(&self, channel: &ChannelId) -> Option<Doubt> {
         let state = self.state();
-        let is_old = state.ahead.is_some() || state.old_image.is_some();
+        let is_old = state.ahead.is_some() || state.is_old_image();
         state.channels.get(channel).copied().or(is_old.then_some(Doubt::Unchecked))
     }
 
@@ -450,7 +459,7 @@ impl Restore {
     pub fn advance(&self, next_indexes: [u32; 2]) -> Option<Progress> {
         let mut state = self.state();
         let has_changed = mem::take(&mut state.has_changed) || state.indexes != next_indexes;
-        if !has_changed || state.ahead.is_some() {
+        if !has_changed || state.ahead.is_some() || state.unknown_payment.is_some() {
             return None;
         }
         let (count, [next_receive_index, next_change_index]) = (state.count.saturating_add(1), next_indexes);
@@ -494,12 +503,19 @@ impl Restore {
 impl State {
     fn behind(&self) -> Option<String> {
         let stale = || self.channels.iter().find(|(_, doubt)| **doubt == Doubt::Stale).map(|(channel, _)| channel);
-        let proof = match self.ahead {
-            Some(signers) => format!("it ends at count {}, and the signers have seen {}", self.count, signers.count),
-            None if self.old_image.is_some() => "it is an old copy, and so is the signers' guard".to_owned(),
-            None => format!("the signers have a newer state of channel {}", stale()?),
+        let proof = match (self.ahead, &self.unknown_payment) {
+            (Some(signers), _) => {
+                format!("it ends at count {}, and the signers have seen {}", self.count, signers.count)
+            }
+            _ if self.old_image.is_some() => "it is an old copy, and so is the signers' guard".to_owned(),
+            (None, Some(txid)) => format!("it lacks the wallet's payment {txid}"),
+            (None, None) => format!("the signers have a newer state of channel {}", stale()?),
         };
         Some(format!("the database has lost commits ({proof})"))
+    }
+
+    fn is_old_image(&self) -> bool {
+        self.old_image.is_some() || self.unknown_payment.is_some()
     }
 }
 

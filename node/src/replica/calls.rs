@@ -25,7 +25,7 @@ pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts);
 impl ApiCalls {
     /// Runs a call whose result the caller books. An old copy of the database would do it a second time, so it refuses.
     async fn recorded<T>(&self, request: Suspect, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.0.restore().admit_soon().await?;
+        self.0.admit().await?;
         self.0.quarantine.must_admit(&request)?;
         blamed(request, call).await.inspect(|_| self.0.restore().changed())
     }
@@ -305,7 +305,7 @@ impl LeaderCalls for ApiCalls {
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
         // After an earlier restore, `unless_lost` would answer even while the node is held for another.
-        self.spent(self.0.restore().admit_soon().await)?;
+        self.spent(self.0.admit().await)?;
         let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
         self.spent(self.0.onchain.unless_lost(&request, Box::pin(send)).await)
     }

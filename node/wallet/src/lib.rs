@@ -30,5 +30,6 @@ pub use transactions::{
     conflicts::DoubleSpent,
     history::{History, HistoryVersion, Listed, Mined, Movement},
     unconfirmed::Ancestors,
+    unknown::TellUnknownPayment,
 };
 pub use wallet::{Balance, SIGNERS_WINDOW, TellDeposit, Wallet, WalletError};

@@ -36,6 +36,7 @@ use crate::{
         graph::Graph,
         mempool,
         unconfirmed::{Unconfirmed, parents},
+        unknown::TellUnknownPayment,
     },
 };
 
@@ -44,6 +45,7 @@ pub struct Wallet {
     inner: Mutex<Inner>,
     kv: Arc<Kv>,
     tell: Option<Box<TellDeposit>>,
+    pub(crate) tell_unknown: Option<Box<TellUnknownPayment>>,
     pub(crate) lookahead: Mutex<Lookahead>,
     pub(crate) signs_taproot: Arc<AtomicBool>,
 }
@@ -263,7 +265,7 @@ impl Wallet {
             contested: load_contested(loaded),
             unlisted: HashMap::new(),
         });
-        let this = Self { inner, kv, tell: None, lookahead: Mutex::default(), signs_taproot };
+        let this = Self { inner, kv, tell: None, tell_unknown: None, lookahead: Mutex::default(), signs_taproot };
         this.record(&mut this.lock());
         Ok(this)
     }
@@ -480,6 +482,7 @@ impl Wallet {
 impl Listen for Wallet {
     fn block_connected(&self, block: &Block, height: u32) {
         let mut inner = self.lock();
+        self.report_unknown_payments(&inner, &block.txdata);
         if let Err(error) = inner.wallet.apply_block(block, height) {
             tracing::error!(%error, height, "the wallet cannot connect a block");
         }

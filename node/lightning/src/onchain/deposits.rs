@@ -10,14 +10,12 @@ use std::{
 };
 
 use bitcoin::{Transaction, Txid};
-use holdfast_chain::Bitcoind;
-use holdfast_wallet::Wallet;
 use tokio::{
     task::block_in_place,
     time::{Instant, sleep, sleep_until},
 };
 
-use crate::commit::queue::CommitQueue;
+use super::Onchain;
 
 /// The least and the most time between two lists of the mempool. A full one has megabytes of txids.
 const OFTEN: Duration = Duration::from_secs(1);
@@ -25,20 +23,24 @@ const SELDOM: Duration = Duration::from_secs(4);
 /// How many transactions to fetch in one request.
 const AT_ONCE: usize = 500;
 
-/// Runs until dropped.
-pub async fn watch(bitcoind: Arc<Bitcoind>, wallet: Arc<Wallet>, queue: Arc<CommitQueue>) {
-    let mut backlog = Backlog::default();
-    loop {
-        if let Err(error) = look(&bitcoind, &wallet, &queue, &mut backlog).await {
-            // The replica logs an outage.
-            tracing::debug!(%error, "cannot read the mempool");
-            sleep(OFTEN).await;
+impl Onchain {
+    /// Runs until dropped.
+    pub async fn watch_mempool(self: Arc<Self>) {
+        let mut backlog = Backlog::default();
+        loop {
+            if let Err(error) = look(&self, &mut backlog).await {
+                // The replica logs an outage.
+                tracing::debug!(%error, "cannot read the mempool");
+                sleep(OFTEN).await;
+            }
         }
     }
 }
 
 /// Lists the mempool, and reads its transactions until the next list is due.
-async fn look(bitcoind: &Bitcoind, wallet: &Wallet, queue: &CommitQueue, backlog: &mut Backlog) -> io::Result<()> {
+async fn look(onchain: &Onchain, backlog: &mut Backlog) -> io::Result<()> {
+    let Onchain { bitcoind, wallet, calls, channels, .. } = onchain;
+    let queue = calls.queue();
     let began = Instant::now();
     let listed = bitcoind.mempool().await?;
     block_in_place(|| {
@@ -60,6 +62,9 @@ async fn look(bitcoind: &Bitcoind, wallet: &Wallet, queue: &CommitQueue, backlog
             ours.for_each(|tx| queue.with_state(|_| wallet.saw_in_mempool(tx)));
             backlog.read(next.len(), &transactions);
         });
+    }
+    if backlog.unread.is_empty() {
+        channels.restore.has_read_mempool();
     }
     sleep_until(due).await;
     Ok(())

@@ -8,7 +8,7 @@ mod batch;
 mod bump;
 mod ceiling;
 mod consolidate;
-pub mod deposits;
+mod deposits;
 mod divide;
 mod errors;
 pub(crate) mod fate;
@@ -19,6 +19,7 @@ mod quote;
 mod rescan;
 mod send;
 mod transactions;
+pub mod unknown;
 mod withdrawals;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};

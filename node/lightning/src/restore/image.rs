@@ -35,8 +35,9 @@ impl Restore {
         }
     }
 
+    /// Whether the node is held for a loss of which the signers' records may know nothing either.
     pub fn is_old_image(&self) -> bool {
-        self.state().old_image.is_some()
+        self.state().is_old_image()
     }
 
     pub(super) fn is_guard_held(&self) -> bool {
@@ -53,6 +54,10 @@ impl Restore {
 
     pub(super) fn accept_image(&self, signers: OldCopies) {
         self.kv.put(ACCEPTED.0, ACCEPTED.1, signers.serial.to_be_bytes().to_vec());
+        self.note_orders_lost();
+    }
+
+    pub(super) fn note_orders_lost(&self) {
         self.kv.put(ORDERS_LOST.0, ORDERS_LOST.1, vec![1]);
         self.note_gap();
     }

@@ -36,7 +36,6 @@ use crate::{
     gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
     ldk::Router,
     logger::TracingLogger,
-    onchain::deposits,
     peers::{gate::policies::Policies, handlers::OnionMessenger},
 };
 
@@ -82,7 +81,7 @@ impl Background {
         tasks.spawn(follow_quarantine(node.clone(), events.clone()));
         tasks.spawn(node.dialer().clone().run());
         // These defend money, so they run whatever has crashed.
-        tasks.spawn(deposits::watch(synced.bitcoind.clone(), chain.wallet.clone(), queue));
+        tasks.spawn(node.onchain.clone().watch_mempool());
         let bitcoind = synced.bitcoind.clone();
         let claims = events.channels.fee_bumper.claims.clone();
         tasks.spawn(node.handled.clone().follow(claims, chain.queue.clone(), chain.outbox.clone()));

@@ -144,7 +144,7 @@ impl NodeState {
 
         warm.wallet_error.map_or(Ok(()), Err)?;
         let wallet_options = WalletOptions { warm: warm.wallet, deposit_confirmations, deposits: loaded.deposits };
-        let wallet = open_wallet(&shared, &records, tip, wallet_options)?;
+        let wallet = open_wallet(&shared, &records, &restore, tip, wallet_options)?;
         if let Some(indexes) = restore.lost_indexes() {
             // Before the wallet catches up with the chain, or it would miss the deposits to these addresses.
             block_in_place(|| skip_lost_addresses(&wallet, &shared.kv, indexes));
@@ -220,6 +220,7 @@ impl NodeState {
             let awaited =
                 resume.active().filter(|id| !pending.contains(id) && peer_of_unspent(&chain_monitor, *id).is_some());
             restore.listen_for(awaited.collect());
+            restore.await_mempool();
         }
         keys.set_awaits_peers(restore.is_listening());
         queue.rebroadcast_closes();

@@ -14,8 +14,9 @@ use crate::{
         payment_router::PaymentRouter,
     },
     ldk::{Graph, MessageRouter, NoFilter, Router, Sweeper},
-    onchain::labels,
+    onchain::{labels, unknown},
     payments::{offer_gate::KnownOffers, receiving::holds::Holds},
+    restore::Restore,
     sweeps::Sweeps,
 };
 
@@ -31,6 +32,7 @@ pub struct WalletOptions {
 pub fn open_wallet(
     shared: &Shared,
     records: &Records,
+    restore: &Arc<Restore>,
     tip: BestBlock,
     options: WalletOptions,
 ) -> Result<Arc<Wallet>, StartError> {
@@ -39,6 +41,8 @@ pub fn open_wallet(
     let descriptors = [&info.wallet_descriptor, &info.wallet_change_descriptor].map(String::as_str);
     let wallet = Wallet::take_over(options.warm, descriptors, *network, records, tip, kv.clone())?;
     wallet.set_signs_taproot(info.signs_taproot);
+    restore.watch_payments_after(wallet.best_block().height);
+    let wallet = wallet.with_unknown_payments(unknown::reporter(kv.clone(), restore.clone()));
     let record = labels::deposit_recorder(queue, kv);
     Ok(Arc::new(wallet.with_deposits(options.deposit_confirmations, options.deposits, record)))
 }

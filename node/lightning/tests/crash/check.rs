@@ -46,6 +46,9 @@ impl World {
             self.quiesce();
         }
         self.violations.extend(self.store.contradictions.drain(..).map(Violation::Other));
+        if let Some(why) = self.ours.node.restore().behind() {
+            self.wrong(format!("the node is held: {why}"));
+        }
         self.check_payments();
         self.check_channels();
         self.check_balances();

@@ -13,6 +13,8 @@ use holdfast_proto::node::v1::{
 pub(super) struct Facts {
     pub has_standby: Option<bool>,
     pub database_behind: Option<String>,
+    /// Whether only a payment from the wallet has proved that.
+    pub has_only_unknown_payment: bool,
     pub is_loss_undecided: bool,
     /// Whether the node waits for its peers after a long absence.
     pub is_listening: bool,
@@ -46,7 +48,8 @@ pub(super) fn judge_waits(commit: Option<Duration>, queries: Option<Duration>) -
 }
 
 pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
-    let mut all: Vec<_> = facts.database_behind.iter().map(|why| BEHIND.found("postgres", why)).collect();
+    let behind = if facts.has_only_unknown_payment { UNKNOWN_PAYMENT } else { BEHIND };
+    let mut all: Vec<_> = facts.database_behind.iter().map(|why| behind.found("postgres", why)).collect();
     if facts.is_listening && facts.database_behind.is_none() {
         all.push(LISTENING.found("leader", "the node was away for long, and some peers have not answered yet"));
     }
@@ -161,6 +164,11 @@ const BEHIND: Check = Check {
     severity: Outage,
     risk: "the node moves no money until you decide",
     remedy: "put back a newer copy, or accept the loss: docs/how-to/recover.md",
+};
+const UNKNOWN_PAYMENT: Check = Check {
+    remedy: "put back the machine's newest disk. Without one, accept the loss, and run `holdfast-signer guard \
+        mark-restored` first only if the guard is from the same snapshot: docs/how-to/recover.md",
+    ..BEHIND
 };
 const LISTENING: Check = Check {
     name: "listening",
@@ -301,6 +309,7 @@ mod tests {
             let mut facts = Facts {
                 has_standby: Some(true),
                 database_behind: None,
+                has_only_unknown_payment: false,
                 is_loss_undecided: false,
                 is_listening: false,
                 difference_msat: 0,

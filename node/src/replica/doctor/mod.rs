@@ -296,6 +296,7 @@ impl Replica {
     async fn examine_lead(&self) -> Option<leader::Facts> {
         let node = self.node()?;
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
+        let has_only_unknown_payment = node.restore().has_only_unknown_payment();
         let is_loss_undecided = node.restore().is_undecided();
         let is_listening = node.restore().is_listening();
         let waiting_withdrawals = node.onchain.waiting_count();
@@ -321,6 +322,7 @@ impl Replica {
         Some(leader::Facts {
             has_standby,
             database_behind,
+            has_only_unknown_payment,
             is_loss_undecided,
             is_listening,
             difference_msat,

@@ -1,6 +1,6 @@
 //! What the wallet learns from bitcoind's mempool. It counts a deposit as a coin only once a block contains it.
 
-use std::{collections::HashSet, time::SystemTime};
+use std::{collections::HashSet, slice, time::SystemTime};
 
 use bitcoin::{Address, Amount, OutPoint, Transaction, TxIn, Txid};
 use holdfast_model::{Deposit, DepositStanding};
@@ -31,6 +31,7 @@ impl Wallet {
         let mut inner = self.lock();
         let is_new = inner.wallet.tx_graph().get_tx(tx.compute_txid()).is_none();
         if is_new && tx.input.iter().all(|input| is_ours(&inner, input)) {
+            self.report_unknown_payments(&inner, slice::from_ref(tx));
             // The mempool can show a new funding before its broadcast has returned.
             let is_promised = tx.input.iter().all(|input| inner.wallet.is_outpoint_locked(input.previous_output));
             drop(inner);

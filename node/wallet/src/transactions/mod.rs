@@ -8,4 +8,5 @@ pub mod graph;
 pub mod history;
 pub mod mempool;
 pub mod unconfirmed;
+pub mod unknown;
 pub mod view;

@@ -80,6 +80,12 @@ pub struct NewChannel {
 #[error("the record of a pending funding transaction `{0}` does not parse")]
 pub struct FundingError(String);
 
+/// Whether a stored funding has this transaction, signed or not.
+pub fn is_stored(kv: &BufferedKv, txid: bitcoin::Txid) -> bool {
+    let read = |name: &String| serde_json::from_slice::<Funding>(&kv.get(NAMESPACE, name)?).ok();
+    kv.names(NAMESPACE).iter().filter_map(read).any(|funding| funding.txid == Some(txid))
+}
+
 impl Fundings {
     pub fn load(parts: FundingParts) -> Result<Self, FundingError> {
         let this = Self { parts, known: Mutex::default(), refused: Mutex::default() };

@@ -4,8 +4,9 @@ use std::future::pending;
 
 use bitcoin::{Address, Network, Script, Transaction, consensus::encode::deserialize_hex};
 use holdfast_proto::{
+    doubt::MayBeDone,
     error::Error,
-    node::v1,
+    node::v1::{self, submit_request::Call},
     signer::v1::{Payout, order::What},
 };
 
@@ -56,6 +57,56 @@ fn p6_no_leader_has_a_withdrawal_signed_before_the_signers_have_recorded_its_com
     assert_eq!(signatures(&heard), before + 1);
 }
 
+/// The signers report the image's own count, as a guard from the same image does.
+#[test]
+fn p6_an_unmarked_image_is_held_by_a_withdrawal_that_it_does_not_know() {
+    for is_mined in [true, false] {
+        let mut world = World::with_ordered_withdrawal();
+        let (image, progress) = (world.store.back_up(), *world.around.progress.lock().unwrap());
+        let sent = world.witness(world.withdrawal()).unwrap();
+        world.quiesce();
+        if is_mined {
+            world.mine();
+        }
+        *world.around.progress.lock().unwrap() = progress;
+        world.restore(image);
+        if !is_mined {
+            world.ours.chain.wallet.saw_in_mempool(&transaction(&sent));
+        }
+        world.commit_all();
+        world.crash();
+
+        let node = world.ours.node.clone();
+        let why = node.restore().behind().unwrap_or_default();
+        assert!(why.contains(&format!("lacks the wallet's payment {}", sent.txid)), "mined: {is_mined}: {why}");
+        assert!(world.repeat_is_in_doubt());
+        let [next_address, _] = world.ours.chain.wallet.next_indexes();
+        assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
+        assert!(world.repeat_is_in_doubt() && world.ours.node.restore().may_lack_orders());
+        assert_eq!(world.ours.chain.wallet.next_indexes()[0], next_address + 1000, "customers may have these");
+    }
+}
+
+/// A backup that has the pending record is no older than the signature.
+#[test]
+fn p7_a_withdrawal_that_the_database_has_as_pending_holds_no_leader() {
+    let mut world = World::with_ordered_withdrawal();
+    let call = world.around.bitcoind.runtime.spawn(world.withdrawal());
+    while world.store.kv.keys().all(|key| key.primary != "pending-sends") {
+        assert!(!call.is_finished(), "it has ended without a record");
+        world.commit_all();
+    }
+    let (backup, progress) = (world.store.back_up(), *world.around.progress.lock().unwrap());
+    let sent = world.witness(call).unwrap().unwrap();
+    world.quiesce();
+    world.mine();
+
+    *world.around.progress.lock().unwrap() = progress;
+    world.restore(backup);
+    assert_eq!(world.ours.node.restore().behind(), None);
+    assert_eq!(world.witness(world.withdrawal()).unwrap().txid, sent.txid);
+}
+
 impl World {
     fn with_ordered_withdrawal() -> Self {
         let world = Self::new(plan(2, Order::Right));
@@ -68,6 +119,15 @@ impl World {
     fn withdrawal(&self) -> impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + use<> {
         let node = self.ours.node.clone();
         async move { node.onchain.send(request()).await }
+    }
+
+    /// Repeats the withdrawal as a gateway does.
+    fn repeat_is_in_doubt(&mut self) -> bool {
+        let node = self.ours.node.clone();
+        let (call, arrived) = (Some(Call::SendCoins(request())), Some(node.gateways.now()));
+        let answer =
+            self.witness(async move { node.submit(v1::SubmitRequest { call, arrived, ..Default::default() }).await });
+        answer.is_err_and(|error| MayBeDone::in_error(&error).is_some())
     }
 }
 
