@@ -89,7 +89,14 @@ impl Gateways {
             *last = (at, Some(Instant::now() + (9 * began.elapsed()).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)));
             Ok(())
         };
-        timeout(PATIENCE, whole).await.map_err(|_| Error::unavailable("the outcome of calls that are on their way"))?
+        let late = match spending {
+            Spending::Payments => "the outcome of calls that are on their way",
+            Spending::Withdrawals => {
+                "a withdrawal has no outcome yet, and an answer without it could hide a payment: it usually waits for \
+                 the signers, so see `holdfast doctor`"
+            }
+        };
+        timeout(PATIENCE, whole).await.map_err(|_| Error::unavailable(late))?
     }
 
     pub async fn answer_roll_call(
