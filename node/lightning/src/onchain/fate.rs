@@ -7,7 +7,7 @@ use holdfast_proto::error::Error;
 use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
-use super::{Onchain, errors::internal};
+use super::{Onchain, errors::internal, origins::are_unrelated};
 use crate::commit::kv::BufferedKv;
 
 /// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
@@ -70,7 +70,9 @@ impl Onchain {
         let versions: Vec<Txid> = versions(&self.kv, first).collect();
         let known = versions.iter().rev().find(|txid| self.wallet.knows(**txid)).copied();
         // A restored database may lack a replacement.
-        let substitute = |txid: &Txid| self.wallet.substitute(*txid, self.drains(*txid).as_deref());
+        let substitute = |txid: &Txid| {
+            self.wallet.substitute(*txid, self.drains(*txid).as_deref(), |rival| !are_unrelated(&self.kv, first, rival))
+        };
         match known.or_else(|| versions.iter().find_map(substitute)) {
             Some(txid) => Ok(txid),
             None => survivor(&versions, &self.wallet.double_spent()).map_err(|failure| {

@@ -14,6 +14,7 @@ mod errors;
 pub(crate) mod fate;
 pub mod labels;
 mod lost;
+mod origins;
 mod publish;
 mod quote;
 mod rescan;

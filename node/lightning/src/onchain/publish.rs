@@ -20,6 +20,7 @@ use tokio::{sync::MutexGuard, task::block_in_place, time::sleep};
 use super::{
     Onchain,
     labels::{self, Kind},
+    origins,
 };
 use crate::{
     calls::{
@@ -197,6 +198,7 @@ impl Onchain {
                 }
             }
             self.record_send(txid, drains.as_deref(), replaces);
+            origins::record(&self.kv, txid, &pending.details);
             self.wallet.saw_unconfirmed(tx);
             self.wallet.release_coins(&pending.coins);
             if let Some(key) = key.clone() {

@@ -35,11 +35,11 @@ impl Wallet {
     }
 
     /// Finds the transaction that has displaced this one, and makes its payments. `drains` is the script that received
-    /// everything, if one did: its amount depends on the fee.
+    /// everything, if one did: its amount depends on the fee. `may_count` runs under the wallet's lock.
     ///
     /// The substitute's outputs count for the displaced ancestors first. Otherwise, one output could count for two
     /// withdrawals to the same address.
-    pub fn substitute(&self, txid: Txid, drains: Option<&Script>) -> Option<Txid> {
+    pub fn substitute(&self, txid: Txid, drains: Option<&Script>, may_count: impl Fn(Txid) -> bool) -> Option<Txid> {
         let wallet = &self.lock().wallet;
         let graph = wallet.tx_graph();
         let tx = graph.get_tx(txid)?;
@@ -65,7 +65,7 @@ impl Wallet {
         };
         let rivals: BTreeSet<Txid> =
             displaced.iter().flat_map(|tx| graph.direct_conflicts(tx)).map(|(_, rival)| rival).collect();
-        rivals.into_iter().find(pays_all)
+        rivals.into_iter().filter(|rival| may_count(*rival)).find(pays_all)
     }
 
     /// Counts a transaction's outputs other than change.

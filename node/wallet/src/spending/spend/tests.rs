@@ -237,7 +237,7 @@ fn a_spend_that_lost_its_coin_is_told_from_one_that_was_replaced() {
     let of = |tx: &Transaction| lost.get(&tx.compute_txid()).copied();
     let failed = |confirmations| Some(DoubleSpent { confirmations, has_payees: true });
     assert_eq!([of(&robbed), of(&child), of(&original)], [failed(2), failed(1), None]);
-    let substitutes = [&robbed, &child, &bump].map(|tx| wallet.substitute(tx.compute_txid(), None));
+    let substitutes = [&robbed, &child, &bump].map(|tx| wallet.substitute(tx.compute_txid(), None, |_| true));
     assert_eq!(substitutes, [None, None, Some(original.compute_txid())]);
     assert_eq!((wallet.unconfirmed().len(), wallet.balance().pending_sat), (0, 0));
 }

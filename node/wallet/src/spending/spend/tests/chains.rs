@@ -48,7 +48,7 @@ fn a_merge_outbids_the_originals_and_the_descendants_of_their_payees() {
 fn a_merge_pays_for_each_original_until_one_of_those_confirms() {
     let (wallet, chain, txids) = chained();
     let merge = sent(&wallet, &wallet.build_merge(&txids, rate(50), NOTHING, kept(0), None).unwrap());
-    assert_eq!(txids.map(|txid| wallet.substitute(txid, None)), [Some(merge.compute_txid()); 3]);
+    assert_eq!(txids.map(|txid| wallet.substitute(txid, None, |_| true)), [Some(merge.compute_txid()); 3]);
     mine(&wallet, chain[..1].to_vec());
     assert_eq!(wallet.unconfirmed(), chain[1..]);
 }

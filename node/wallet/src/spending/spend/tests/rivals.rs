@@ -20,8 +20,9 @@ fn a_lost_original_pays_for_its_repeat_although_that_has_another_parent() {
     let parent = send_from(&wallet, amount(10_000), &coins[1..]);
     let repeat = sent(&wallet, &wallet.build_spend_with(&spend(amount(150_000), &[], 0), coins[0]).unwrap());
     mine(&wallet, vec![original.clone()]);
-    assert_eq!(wallet.substitute(repeat.compute_txid(), None), Some(original.compute_txid()));
-    assert_eq!(wallet.substitute(parent.compute_txid(), None), None);
+    assert_eq!(wallet.substitute(repeat.compute_txid(), None, |_| true), Some(original.compute_txid()));
+    assert_eq!(wallet.substitute(repeat.compute_txid(), None, |rival| rival != original.compute_txid()), None);
+    assert_eq!(wallet.substitute(parent.compute_txid(), None, |_| true), None);
 }
 
 #[test]
@@ -31,8 +32,8 @@ fn a_parents_payment_does_not_count_for_a_child_that_sends_everything_to_the_sam
     let parent = send_from(&wallet, amount(10_000), &coins);
     let child = send_from(&wallet, Pays::Everything(stranger()), &[]);
     mine(&wallet, vec![bump.clone()]);
-    assert_eq!(wallet.substitute(parent.compute_txid(), None), Some(bump.compute_txid()));
-    assert_eq!(wallet.substitute(child.compute_txid(), Some(stranger().as_script())), None);
+    assert_eq!(wallet.substitute(parent.compute_txid(), None, |_| true), Some(bump.compute_txid()));
+    assert_eq!(wallet.substitute(child.compute_txid(), Some(stranger().as_script()), |_| true), None);
 }
 
 #[test]
