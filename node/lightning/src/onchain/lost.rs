@@ -14,9 +14,10 @@ use holdfast_proto::{
 use holdfast_wallet::Pays;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
-use super::{Onchain, send::answer};
+use super::{Onchain, send::answer, stranded::StrandedWithdrawal};
 use crate::{
     calls::{mempool::unavailable, pending::PendingSend},
+    clock::unix_now,
     gateways::is_denial,
     restore::{MAY_BE_LOST, may_be_done},
 };
@@ -40,7 +41,7 @@ impl Onchain {
             return Err(may_be_done(MAY_BE_LOST));
         }
         let outcome = self.calls.outcome_of_order(&request.order).await.map_err(cannot_tell)?;
-        match outcome.state() {
+        let answer = match outcome.state() {
             OrderState::Unknown | OrderState::Unpaid if restore.may_lack_orders() => {
                 let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
                 Err(may_be_done(format!("the lost guard may have signed this withdrawal: {remedy}")))
@@ -53,7 +54,19 @@ impl Onchain {
                 None if outcome.coin.is_some() => send.await.map_err(no_denial),
                 None => Err(may_be_sent("its order has paid")),
             },
+        };
+        match coin(&outcome) {
+            Some(coin) if answer.is_err() && !self.wallet.knows(coin.txid) => {
+                StrandedWithdrawal { key: key.clone(), coin, asked_s: unix_now() }.put(&self.kv);
+            }
+            _ => StrandedWithdrawal::delete(&self.kv, key),
         }
+        answer
+    }
+
+    /// The lost withdrawals whose repeats the node can neither answer nor send.
+    pub fn stranded_withdrawals(&self) -> Vec<StrandedWithdrawal> {
+        StrandedWithdrawal::prune(&self.kv, unix_now())
     }
 
     /// Returns the coin that a new transaction for this request must spend, if the signers have signed one before.

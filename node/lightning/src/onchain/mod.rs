@@ -19,6 +19,7 @@ mod publish;
 mod quote;
 mod rescan;
 mod send;
+pub mod stranded;
 mod transactions;
 pub mod unknown;
 mod withdrawals;

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use holdfast_doctor::Check;
-use holdfast_lightning::{payments::forwarding::slots::SlotUsage, quarantine::Suspect};
+use holdfast_lightning::{
+    onchain::stranded::StrandedWithdrawal, payments::forwarding::slots::SlotUsage, quarantine::Suspect,
+};
 use holdfast_proto::node::v1::{
     self, Finding,
     FindingSeverity::{Note, Outage, Risk},
@@ -32,6 +34,7 @@ pub(super) struct Facts {
     pub gossip_age: Option<Duration>,
     pub quarantine: v1::Quarantine,
     pub waiting_withdrawals: usize,
+    pub stranded_withdrawals: Vec<StrandedWithdrawal>,
 }
 
 /// Judges how long the current commit has waited, and how long the leader's queries have waited for a locked table.
@@ -110,6 +113,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         all.push(
             WAITING.found("wallet", format!("waiting for approval, or for a block: {}", facts.waiting_withdrawals)),
         );
+    }
+    for StrandedWithdrawal { key, coin, .. } in &facts.stranded_withdrawals {
+        let finding = format!("the lost withdrawal {key:?} spends {coin}, whose transaction the wallet lacks");
+        all.push(STRANDED.found("wallet", finding));
     }
     let Some(balance) = &facts.balance else {
         all.push(UNCHECKED.found("wallet", "the leader did not tell its balance in time"));
@@ -254,6 +261,13 @@ const DROPPED: Check = Check {
     risk: "their payees have a txid and no money, and their change cannot pay others",
     remedy: "bump them to the rate of `holdfast wallet quote --blocks 2`, and never send them again: docs/how-to/wallet.md",
 };
+const STRANDED: Check = Check {
+    name: "withdrawals-lost",
+    severity: Risk,
+    risk: "its payee may be unpaid, and each repeat answers that it may be sent",
+    remedy: "once a replacement of that transaction has six confirmations, check on the chain that the payee is unpaid, \
+        and use a new key: docs/reference/known-limits.md#lost-data",
+};
 const CLAIMS: Check = Check {
     name: "claims",
     severity: Outage,
@@ -280,6 +294,9 @@ mod tests {
         fn entry(name: &str) -> v1::QuarantineEntry {
             v1::QuarantineEntry { name: name.into(), ..Default::default() }
         }
+        fn stranded() -> StrandedWithdrawal {
+            StrandedWithdrawal { key: "payout".into(), coin: bitcoin::OutPoint::null(), asked_s: 0 }
+        }
         let rows: [(Break, &str); _] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
@@ -291,6 +308,7 @@ mod tests {
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
+            (|it| it.stranded_withdrawals = vec![stranded()], "withdrawals-lost"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
             (|it| it.lost_channels = Some(1), "channels-lost"),
             (|it| it.has_standby = None, ""),
@@ -323,6 +341,7 @@ mod tests {
                 gossip_age: Some(SILENT),
                 quarantine: Default::default(),
                 waiting_withdrawals: 0,
+                stranded_withdrawals: vec![],
             };
             damage(&mut facts);
             assert_eq!(checks(&judge(&facts)), check);

@@ -300,6 +300,7 @@ impl Replica {
         let is_loss_undecided = node.restore().is_undecided();
         let is_listening = node.restore().is_listening();
         let waiting_withdrawals = node.onchain.waiting_count();
+        let stranded_withdrawals = node.onchain.stranded_withdrawals();
         let quarantine = node.quarantine.describe();
         let has_gossip = self.config.network != bitcoin::Network::Regtest;
         let money = move || {
@@ -336,6 +337,7 @@ impl Replica {
             gossip_age,
             quarantine,
             waiting_withdrawals,
+            stranded_withdrawals,
         })
     }
 
