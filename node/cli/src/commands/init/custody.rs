@@ -26,11 +26,16 @@ impl Description {
     pub fn before_creating_keys(&self, host: &str) -> Vec<String> {
         match self.custody(host).ok().flatten() {
             None | Some(CustodyConfig::File(_)) => vec![],
-            Some(CustodyConfig::Pkcs11(token)) => vec![format!(
-                "prepare the token {}, with the PIN in {}: docs/how-to/custody/pkcs11.md",
-                token.token,
-                token.pin_file.display()
-            )],
+            Some(CustodyConfig::Pkcs11(token)) => vec![
+                format!(
+                    "prepare the token {}, with the PIN in {}: docs/how-to/custody/pkcs11.md",
+                    token.token,
+                    token.pin_file.display()
+                ),
+                "run `sudo ./install.sh --no-keys`, `holdfast-signer qualify`, and then `holdfast-signer init`, with \
+                 `--identity sealed` if the token cannot be cloned"
+                    .into(),
+            ],
             Some(CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_)) => vec![
                 aws_role(),
                 "run `sudo ./install.sh --no-keys`, and then `holdfast-signer init` with credentials of InitRole"

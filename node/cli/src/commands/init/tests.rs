@@ -303,7 +303,7 @@ fn the_steps_name_all_that_each_backend_needs() {
     let file = "backend = 'file'\nfile = { path = '/keys/seed.sealed', passphrase_file = '/pin' }";
     let elsewhere = file.replace("/keys/", "/usb/");
     for (custody, first, second) in [
-        (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin"], vec!["clone", seed]),
+        (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin", "--identity sealed"], vec!["clone", seed]),
         (KMS, vec!["SignerRole", "InitRole"], vec!["SignerRole", seed]),
         (secret.as_str(), vec!["SignerRole", "InitRole"], vec!["SignerRole"]),
         (file, vec![], vec![seed]),
