@@ -18,6 +18,7 @@ use holdfast_local::{
     rapid_sync::snapshot,
     sockets::Watch,
     tor::{Forward, Tor, TorNetwork},
+    wait::unanswered,
 };
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::Scene;
@@ -54,7 +55,7 @@ struct Stage {
 impl Stage {
     /// Starts Tor, HAProxy, and a mirror with a channel that our node cannot know otherwise.
     async fn start(scene: &Scene) -> Result<Self> {
-        alices_channel_is_announced(scene).await?;
+        scene.open_channel_between(scene.alice(), scene.counterparty("dave"), CAPACITY_SAT).await?;
         let began = Instant::now();
         let network = TorNetwork::start(scene.folder(), scene.logs()).await?;
         let agreed = began.elapsed();
@@ -154,26 +155,6 @@ fn certified(host: &str, folder: &Path) -> Result<(TlsAcceptor, PathBuf)> {
     Ok((TlsAcceptor::from(Arc::new(config)), ca_file))
 }
 
-async fn alices_channel_is_announced(scene: &Scene) -> Result<()> {
-    let [alice, dave] = ["alice", "dave"].map(|name| scene.counterparty(name));
-    alice.open_channel(dave.node_id(), &dave.address(), CAPACITY_SAT, true).await?;
-    confirm_channel(scene, 0).await?;
-    let ready = async || {
-        let ready = [alice, dave].iter().all(|node| node.channels().iter().all(|channel| channel.is_usable));
-        Ok(Probe::when(ready, (), || "alice or dave cannot use it".into()))
-    };
-    scene.wait_for("alice's channel to be usable", THROUGH_TOR, ready).await?;
-    // If both became ready only after the six blocks, they announce the channel at the next one.
-    scene.mine(1).await?;
-    let announced = async || {
-        let graph = alice.node().network_graph();
-        let channels: Vec<_> = graph.list_channels().into_iter().filter_map(|id| graph.channel(id)).collect();
-        let whole = channels.iter().any(|channel| channel.one_to_two.is_some() && channel.two_to_one.is_some());
-        Ok(Probe::when(whole, (), || format!("{channels:?}")))
-    };
-    scene.wait_for("alice's channel in her graph", THROUGH_TOR, announced).await
-}
-
 fn port(address: &str) -> u16 {
     address.rsplit(':').next().and_then(|port| port.parse().ok()).expect("host:port")
 }
@@ -201,24 +182,13 @@ async fn connect(scene: &Scene, to: &Counterparty, address: &str) -> Result<()> 
     Ok(())
 }
 
-/// Confirms a funding transaction, and waits until we and bob can use this number of channels.
-async fn confirm_channel(scene: &Scene, channels: usize) -> Result<()> {
-    let funded = async || {
-        let mempool = scene.bitcoind().mempool().await?;
-        Ok(Probe::when(!mempool.is_empty(), (), || "an empty mempool".into()))
-    };
-    scene.wait_for("a funding transaction", THROUGH_TOR, funded).await?;
-    scene.mine(6).await?;
-    usable(scene, channels).await
-}
-
-/// Waits until we and bob can use this number of channels.
+/// Waits until we can use this number of channels, and our peers theirs.
 async fn usable(scene: &Scene, channels: usize) -> Result<()> {
     let usable = async || {
         let ours = scene.channels().await?;
         let usable = ours.iter().filter(|channel| channel.usable).count();
-        let bobs = scene.bob().channels().iter().all(|channel| channel.is_usable);
-        Ok(Probe::when(usable == channels && bobs, (), || format!("bob's: {bobs}, {ours:?}")))
+        let theirs = scene.counterparties().iter().flat_map(Counterparty::channels).all(|channel| channel.is_usable);
+        Ok(Probe::when(usable == channels && theirs, (), || format!("theirs: {theirs}, {ours:?}")))
     };
     scene.wait_for("our channels to be usable", THROUGH_TOR, usable).await
 }
@@ -227,7 +197,7 @@ async fn usable(scene: &Scene, channels: usize) -> Result<()> {
 async fn connects_to_us(scene: &Scene, stage: &Stage, bob: &Counterparty) -> Result<()> {
     let node_id = scene.node_id().await?;
     let came = async || {
-        bob.connect(node_id, stage.to_us.address()).await?;
+        bob.connect(node_id, stage.to_us.address()).await.map_err(unanswered)?;
         let peer = peer(scene, bob, THROUGH_TOR).await?;
         Ok(Probe::when(peer.as_ref().is_some_and(|peer| peer.connected && peer.inbound), (), || format!("{peer:?}")))
     };
@@ -317,7 +287,8 @@ async fn money_goes_out(scene: &Scene, stage: &Stage) {
         ..Default::default()
     };
     client.open_channel(request).await.unwrap();
-    confirm_channel(scene, 1).await.unwrap();
+    scene.bury_funding(alice, |channel| channel.counterparty_node_id != dave.node_id()).await.unwrap();
+    usable(scene, 1).await.unwrap();
     scene.pay(&alice.invoice(SMALL_MSAT, "through Tor").await.unwrap()).await.unwrap();
     scene.pay(&dave.invoice(SMALL_MSAT, "through Tor and alice").await.unwrap()).await.unwrap();
 }
@@ -340,7 +311,8 @@ async fn money_comes_in(scene: &Scene, stage: &Stage) {
     connects_to_us(scene, stage, bob).await.unwrap();
     let node_id = scene.node_id().await.unwrap();
     bob.open_channel(node_id, stage.to_us.address(), CAPACITY_SAT, false).await.unwrap();
-    confirm_channel(scene, 2).await.unwrap();
+    scene.bury_funding(bob, |_| true).await.unwrap();
+    usable(scene, 2).await.unwrap();
     scene.receive(bob, SMALL_MSAT).await.unwrap();
 
     // Our node announces its onion address and no other.
@@ -388,6 +360,7 @@ async fn tor_goes_away_and_comes_back(scene: &Scene, stage: &Stage) {
     assert!(refused.message().contains("the proxy") && refused.message().contains("is unavailable"), "{refused:?}");
     let back = Instant::now();
     stage.ours.start().await.unwrap();
+    stage.ours.find(&stage.theirs).await.unwrap();
     connected(scene, alice).await.unwrap();
     connected(scene, carol).await.unwrap();
     println!("outbound peers are connected again {:?} after Tor's start", back.elapsed());

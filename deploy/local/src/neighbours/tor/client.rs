@@ -125,16 +125,24 @@ impl Tor {
     /// In a network this young, all attempts may fail for minutes. Both Tors then start again, and so forget their
     /// descriptors, introduction points and failures.
     pub async fn meet(&self, other: &Self) -> Result<()> {
-        let both_ways = async || tokio::try_join!(self.reach(other), other.reach(self));
+        self.restart_until(other, async || tokio::try_join!(self.reach(other), other.reach(self)).map(drop)).await
+    }
+
+    /// Like [`Self::meet`], only from this Tor to the other's onion service.
+    pub async fn find(&self, other: &Self) -> Result<()> {
+        self.restart_until(other, async || self.reach(other).await).await
+    }
+
+    async fn restart_until(&self, other: &Self, reach: impl AsyncFn() -> Result<()>) -> Result<()> {
         for _ in 0..RESTARTS {
-            let Err(error) = both_ways().await else { return Ok(()) };
+            let Err(error) = reach().await else { return Ok(()) };
             eprintln!("starting both Tors again: {error:#}");
             for tor in [self, other] {
                 tor.stop()?;
                 tor.start().await?;
             }
         }
-        both_ways().await.map(drop)
+        reach().await
     }
 
     async fn reach(&self, other: &Self) -> Result<()> {
