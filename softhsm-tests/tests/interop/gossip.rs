@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_local::Counterparty;
 use holdfast_proto::node::v1;
 use tokio::time::timeout;
@@ -95,7 +95,7 @@ async fn newcomer(stage: &Stage, channels: [&str; 2]) -> Result<()> {
         let node_id = newcomer.info()?.node_id;
         let request = v1::OpenChannelRequest { node_id, capacity_sat: 500_000, ..Default::default() };
         stage.api().await?.open_channel(request).await?;
-        stage.unconfirmed_transaction("the funding").await?;
+        stage.our_funding().await?;
         stage.mine(8).await?;
     }
     for channel in channels {
@@ -107,8 +107,9 @@ async fn newcomer(stage: &Stage, channels: [&str; 2]) -> Result<()> {
 async fn missed_close(stage: &Stage, far: &str) -> Result<()> {
     let (alice, bob) = (stage.alice(), stage.bob());
     stage.stop_replicas()?;
-    bob.close_channel(bob.channels()[0].user_channel_id, alice.node_id(), false).await?;
-    stage.unconfirmed_transaction("the close").await?;
+    let channel = bob.channels().remove(0);
+    bob.close_channel(channel.user_channel_id, alice.node_id(), false).await?;
+    stage.unconfirmed_spender("the close", channel.funding_txo.context("no funding")?).await?;
     stage.bitcoind().mine(80).await?;
     stage.start_replicas().await?;
     let is_current =

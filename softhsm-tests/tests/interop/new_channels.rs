@@ -68,7 +68,7 @@ async fn moves(stage: &Stage) -> Result<()> {
 async fn open(stage: &Stage) -> Result<v1::Channel> {
     stage.connect().await?;
     stage.ok(&["channel", "open", &stage.peer_id, "1000000sat"]);
-    stage.unconfirmed_transaction("the funding").await?;
+    stage.our_funding().await?;
     let channel = stage.channels().await?.pop().context("no new channel")?;
     let refused = stage.fails(&["channel", "close", &channel.channel_id]);
     ensure!(refused.contains("not ready yet"), "{refused}");
@@ -83,8 +83,7 @@ async fn confirm_and_pay(stage: &Stage) -> Result<()> {
 }
 
 async fn receive(stage: &Stage, channel: &v1::Channel) -> Result<()> {
-    // LND calls a channel active a moment before its router knows it.
-    stage.until("the peer's payment", async || stage.receive(10_000_000).await, |_| true).await?;
+    stage.receive_first(10_000_000).await?;
     ensure!(!is_called_one_way(stage, channel).await?, "the doctor blames a sound channel");
     Ok(())
 }

@@ -4,13 +4,13 @@ use std::fs;
 
 use anyhow::{Result, ensure};
 use bitcoin::Transaction;
-use holdfast_local::{Probe, process::Launch};
+use holdfast_local::process::Launch;
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use holdfast_softhsm_tests::onchain::{ANCHOR_SAT, Ledger, output_of};
 
 use crate::{
     peer::Kind,
-    stage::{SOON, Side, Stage, funding},
+    stage::{Side, Stage, funding},
 };
 
 const INCOMING_SAT: u64 = 41_000;
@@ -50,17 +50,9 @@ async fn force_close(stage: &Stage, closer: Side) -> Result<()> {
     stage.mine(6).await?;
     paying.succeeds().await?;
 
-    let status = async || {
-        stage.mine(24).await?;
-        Ok(stage.payment(&expiring).await?.status())
-    };
-    // The expiry is some 200 blocks away. The peer's time for reading them must not count against our deadline.
-    for _ in 0..10 {
-        if status().await? == PaymentStatus::Failed {
-            break;
-        }
-    }
-    stage.until("our payment to time out", status, |status| *status == PaymentStatus::Failed).await?;
+    // The expiry is some 200 blocks away.
+    let status = async || Ok(stage.payment(&expiring).await?.status());
+    stage.mine_until("our payment to time out", 24, 720, status, |status| *status == PaymentStatus::Failed).await?;
     sweep(stage).await?;
     // Only the peer's anchor, its balance and the HTLC that it has claimed are not ours.
     let ledger = Ledger::read(stage, &[&commitment], &[], &stage.utxos().await?, since).await?;
@@ -95,13 +87,9 @@ async fn publish(stage: &Stage, closer: Side, channel: &v1::Channel) -> Result<T
 
 /// Mines until our wallet has all that the closed channels owe us. Eclair makes us wait 720 blocks.
 async fn sweep(stage: &Stage) -> Result<()> {
-    let swept = async || {
-        stage.mine(24).await?;
-        let balance = stage.balance().await?;
-        let is_swept = balance.lightning_sat + balance.closing_sat + balance.onchain_pending_sat == 0;
-        Ok(Probe::when(is_swept, (), || format!("{balance:?}")))
-    };
-    stage.wait_for("our coins to be in the wallet", SOON * 4, swept).await
+    stage.mine(24).await?;
+    let is_swept = |it: &v1::GetBalanceResponse| it.lightning_sat + it.closing_sat + it.onchain_pending_sat == 0;
+    stage.mine_until("our coins to be in the wallet", 24, 1800, async || stage.balance().await, is_swept).await
 }
 
 pub async fn p6_a_breach_is_punished(kind: Kind) -> Result<()> {

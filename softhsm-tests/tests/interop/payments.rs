@@ -38,10 +38,7 @@ pub async fn p4_a_private_channel_carries_payments(kind: Kind) -> Result<()> {
     let stage = &Stage::start(kind, &["bob"]).await?;
     let bobs = stage.step("bob opens", open_with_bob(stage)).await?;
     stage.step("the peer opens", stage.open_as(Side::Theirs, v1::OpenChannelRequest::default())).await?;
-    // LND calls a channel active a moment before its router knows it.
-    stage
-        .step("the peer pays", stage.until("a first payment", async || stage.receive(200_000_000).await, |_| true))
-        .await?;
+    stage.step("the peer pays", stage.receive_first(200_000_000)).await?;
     stage.step("invoices", both_ways(stage, &[AMOUNT_MSAT])).await?;
     stage.step("forwards", forwards(stage, &bobs)).await?;
     if kind.has_offers() {

@@ -9,7 +9,10 @@ use std::{
 
 use anyhow::{Result, ensure};
 use futures::future::try_join_all;
-use holdfast_local::{Outcome, Probe, wait::wait_for};
+use holdfast_local::{
+    Outcome, Probe,
+    wait::{unanswered, wait_for},
+};
 use holdfast_proto::node::{signed, v1};
 use tokio::{task::spawn_blocking, time::sleep};
 
@@ -45,7 +48,7 @@ async fn restarts_close_no_channel(kind: Kind) -> Result<()> {
     let load = Load { stage, succeeded: RefCell::default(), is_over: Cell::new(false) };
     let payers = try_join_all(PAYERS.map(|payer| Box::pin(load.keep_paying(payer))));
     stage.step("restarts under load", async { tokio::try_join!(payers, load.restart_peer(rounds)) }).await?;
-    let books = stage.until("both sides to agree", async || check_books(stage, before_msat).await, |()| true);
+    let books = stage.until("both sides to agree", async || differences(stage, before_msat).await, Vec::is_empty);
     stage.step("the books", books).await?;
 
     let log = String::from_utf8_lossy(&fs::read(stage.peer.daemon().process.log())?).into_owned();
@@ -74,7 +77,7 @@ impl Load<'_> {
             peer::start(&*stage.peer).await?;
             // Our node pauses for seconds before it redials a peer that keeps leaving. Only the last round waits for that.
             if restarts < rounds {
-                stage.until("a connection", async || stage.connect().await, |()| true).await?;
+                stage.until("a connection", async || stage.connect().await.map_err(unanswered), |()| true).await?;
             }
             self.flows(restarts).await?;
         }
@@ -87,9 +90,7 @@ impl Load<'_> {
         let now = Instant::now();
         let has_paid = |side| self.succeeded.borrow().iter().any(|(payer, began)| *payer == side && *began > now);
         wait_for(&format!("payments after {restarts} restarts"), SOON, async || {
-            if self.stage.channels().await?.is_empty() {
-                anyhow::bail!("the channel has closed");
-            }
+            ensure!(!self.stage.channels().await?.is_empty(), "the channel has closed");
             let lacking = [Side::Ours, Side::Theirs].into_iter().find(|side| !has_paid(*side));
             Ok(lacking.map_or(Probe::Ready(()), |side| Probe::Waiting(format!("no payment of {side:?}"))))
         })
@@ -122,8 +123,9 @@ impl Load<'_> {
     }
 }
 
-/// The channel is usable and idle, the peer has got exactly our successful payments, and our balance agrees.
-async fn check_books(stage: &Stage, before_msat: i64) -> Result<()> {
+/// Empty if the peer has got exactly our successful payments, and our balance agrees. Waits for an idle channel first.
+async fn differences(stage: &Stage, before_msat: i64) -> Result<Vec<String>> {
+    let mut found = Vec::new();
     let share_msat = stage.share_msat().await?;
     let mut expected_msat = before_msat;
     for payment in stage.payments().await? {
@@ -133,9 +135,15 @@ async fn check_books(stage: &Stage, before_msat: i64) -> Result<()> {
             continue;
         }
         let received_msat = signed(stage.peer.received_msat(&payment.payment_hash)?);
-        ensure!(has_ended(&payment) && received_msat == moved_msat, "the peer has {received_msat} msat of {payment:?}");
+        let is_lost = payment.status() == v1::PaymentStatus::Failed && received_msat > 0;
+        ensure!(!is_lost, "the peer has {received_msat} msat of a failed payment: {payment:?}");
+        if !has_ended(&payment) || received_msat != moved_msat {
+            found.push(format!("the peer has {received_msat} msat of {payment:?}"));
+        }
         expected_msat -= moved_msat;
     }
-    ensure!(share_msat == expected_msat, "we have {share_msat} msat, not {expected_msat}");
-    Ok(())
+    if share_msat != expected_msat {
+        found.push(format!("we have {share_msat} msat, not {expected_msat}"));
+    }
+    Ok(found)
 }

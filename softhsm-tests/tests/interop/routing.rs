@@ -98,7 +98,10 @@ impl Star {
         let invoice = invoice(&*self.payee, json!({"value": 20_000}))?;
         self.payee.daemon().stop()?;
         let comes_back = async {
-            let payment = async || self.stage.payment(&hash(&invoice)?).await;
+            let hash = hash(&invoice)?;
+            let is_begun = |all: &Vec<v1::Payment>| all.iter().any(|payment| payment.payment_hash == hash);
+            self.stage.until("the payment to begin", async || self.stage.payments().await, is_begun).await?;
+            let payment = async || self.stage.payment(&hash).await;
             self.stage.until("a failed attempt", payment, |payment| !payment.parts.is_empty()).await?;
             peer::start(&*self.payee).await?;
             self.payee.connect(&self.stage.peer_id, &self.stage.peer.daemon().address())
@@ -174,10 +177,9 @@ impl Star {
     }
 
     async fn confirm(&self, opener: &dyn Peer) -> Result<()> {
-        let funding = async || self.stage.bitcoind().mempool().await;
-        let txids = self.stage.until("the funding", funding, |txids| !txids.is_empty()).await?;
+        let txid = self.stage.funding_of(opener).await?;
         self.stage.mine(8).await?;
-        let is_usable = |all: &Vec<peer::Channel>| all.iter().any(|it| it.usable && txids.contains(&it.funding));
+        let is_usable = |all: &Vec<peer::Channel>| all.iter().any(|it| it.usable && it.funding == txid);
         self.stage.until("a usable channel", async || opener.channels(), is_usable).await.map(drop)
     }
 }

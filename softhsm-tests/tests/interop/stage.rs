@@ -4,7 +4,7 @@
 use std::{env, fs, ops::Deref, sync::Arc, thread, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
-use bitcoin::{Address, Amount, Network, OutPoint};
+use bitcoin::{Address, Amount, Network, OutPoint, Txid};
 use holdfast_local::{Client, Counterparty, Deployment, Outcome, Probe};
 use holdfast_proto::node::{signed, v1};
 use holdfast_softhsm_tests::{Scene, onchain::outpoint};
@@ -104,6 +104,51 @@ impl Stage {
         .await
     }
 
+    /// Looks until there is something, and returns it.
+    pub async fn until_some<T: std::fmt::Debug>(
+        &self,
+        what: &str,
+        look: impl AsyncFnMut() -> Result<Option<T>>,
+    ) -> Result<T> {
+        self.until(what, look, Option::is_some).await?.with_context(|| what.to_owned())
+    }
+
+    /// Waits until the mempool has the funding transaction of our new channel.
+    pub async fn our_funding(&self) -> Result<Txid> {
+        let pending = async || {
+            let mut pending = self.channels().await?.into_iter().filter(|it| it.state() == v1::ChannelState::Pending);
+            Ok(pending.find_map(|channel| outpoint(&channel.funding_outpoint).ok()))
+        };
+        Ok(self.unconfirmed(self.until_some("our new channel", pending).await?.txid).await?.compute_txid())
+    }
+
+    /// The same for the new channel of an LND.
+    pub async fn funding_of(&self, lnd: &dyn Peer) -> Result<Txid> {
+        let txid = self.until_some("LND's new channel", async || lnd.pending_funding()).await?;
+        Ok(self.unconfirmed(txid).await?.compute_txid())
+    }
+
+    /// Like [`Deployment::mine_until`], and the peer follows. Its time for reading the blocks counts against no look.
+    pub async fn mine_until<T: std::fmt::Debug>(
+        &self,
+        what: &str,
+        step: u32,
+        most_blocks: u32,
+        look: impl AsyncFn() -> Result<T>,
+        is_done: impl Fn(&T) -> bool,
+    ) -> Result<()> {
+        let mut mined = 0;
+        loop {
+            let seen = self.until(what, &look, |_| true).await?;
+            if is_done(&seen) {
+                return Ok(());
+            }
+            ensure!(mined < most_blocks, "mined {mined} blocks for {what}; last seen: {seen:?}");
+            self.mine(step).await?;
+            mined += step;
+        }
+    }
+
     /// Mines blocks, and waits until everybody has seen them.
     pub async fn mine(&self, blocks: u32) -> Result<()> {
         self.scene.mine(blocks).await?;
@@ -139,14 +184,13 @@ impl Stage {
             self.peer.open(&self.our_id, CAPACITY_SAT, announce)?;
         }
         let is_new = |new: &v1::Channel| before.iter().all(|old| old.user_channel_id != new.user_channel_id);
-        let new = async || self.channels().await?.into_iter().find(is_new).context("no new channel");
-        let funding = funding(&self.until("the funding", new, |new| !new.funding_outpoint.is_empty()).await?);
-        let mempool = async || self.bitcoind().mempool().await;
-        self.until("the funding in the mempool", mempool, |txids| txids.contains(&funding.txid)).await?;
+        let new = async || self.channels().await?.into_iter().find(is_new).context("the new channel has closed");
+        self.our_funding().await?;
         // All at once, so that `announcement_signatures` races `channel_ready`.
         self.mine(DEPTH).await?;
         let channel = self.until("our side to be usable", new, |new| new.usable).await?;
-        self.until("the peer's side to be usable", async || self.theirs(&channel), |theirs| theirs.usable).await?;
+        let theirs = async || Ok(self.open_at_peer(&channel)?.filter(|theirs| theirs.usable));
+        self.until_some("the peer's side to be usable", theirs).await?;
         if announce {
             self.knows_policy(&*self.peer, &channel.short_channel_id, &self.our_id).await?;
             self.we_know(&channel.short_channel_id).await?;
@@ -159,7 +203,12 @@ impl Stage {
         let node_id = to.node_id().to_string();
         self.peer.connect(&node_id, &to.address())?;
         self.peer.open(&node_id, CAPACITY_SAT, announce)?;
-        self.unconfirmed_transaction("the funding").await?;
+        let funding = async || {
+            let mut common =
+                to.channels().into_iter().filter(|one| one.counterparty_node_id.to_string() == self.peer_id);
+            Ok(common.find_map(|one| one.funding_txo))
+        };
+        self.unconfirmed(self.until_some("the funding", funding).await?.txid).await?;
         self.mine(DEPTH).await?;
         self.usable_at(to, &self.peer_id).await
     }
@@ -168,9 +217,9 @@ impl Stage {
     pub async fn usable_at(&self, node: &Counterparty, node_id: &str) -> Result<String> {
         let look = async || {
             let channel = node.channels().into_iter().find(|one| one.counterparty_node_id.to_string() == node_id);
-            channel.filter(|one| one.is_usable).and_then(|one| one.short_channel_id).context("it is not usable")
+            Ok(channel.filter(|one| one.is_usable).and_then(|one| one.short_channel_id))
         };
-        let id = self.until("the channel of an ldk-node", look, |_| true).await?;
+        let id = self.until_some("the channel of an ldk-node", look).await?;
         Ok(format!("{}x{}x{}", id >> 40, (id >> 16) & 0xff_ffff, id & 0xffff))
     }
 
@@ -198,20 +247,23 @@ impl Stage {
 
     /// The peer's view of one of our channels.
     pub fn theirs(&self, channel: &v1::Channel) -> Result<Channel> {
-        let found = self.peer.channels()?.into_iter().find(|theirs| theirs.funding == funding(channel).txid);
-        found.context("the channel is not open at the peer")
+        self.open_at_peer(channel)?.context("the channel is not open at the peer")
+    }
+
+    fn open_at_peer(&self, channel: &v1::Channel) -> Result<Option<Channel>> {
+        Ok(self.peer.channels()?.into_iter().find(|theirs| theirs.funding == funding(channel).txid))
     }
 
     /// Waits until both sides can use all their common channels, which have `htlcs` in flight together.
     pub async fn carries(&self, htlcs: usize) -> Result<Vec<v1::Channel>> {
         let look = async || {
             let ours = self.channels().await?.into_iter().filter(|channel| channel.counterparty == self.peer_id);
-            ours.map(|ours| Ok((self.theirs(&ours)?, ours))).collect::<Result<Vec<_>>>()
+            ours.map(|ours| Ok((self.open_at_peer(&ours)?, ours))).collect::<Result<Vec<_>>>()
         };
-        let is_done = |both: &Vec<(Channel, v1::Channel)>| {
+        let is_done = |both: &Vec<(Option<Channel>, v1::Channel)>| {
             !both.is_empty()
-                && both.iter().all(|(theirs, ours)| theirs.usable && ours.usable)
-                && both.iter().map(|(theirs, _)| theirs.htlcs).sum::<usize>() == htlcs
+                && both.iter().all(|(theirs, ours)| theirs.as_ref().is_some_and(|it| it.usable) && ours.usable)
+                && both.iter().filter_map(|(theirs, _)| Some(theirs.as_ref()?.htlcs)).sum::<usize>() == htlcs
                 && both.iter().map(|(_, ours)| ours.pending_htlc_count as usize).sum::<usize>() == htlcs
         };
         let both = self.until(&format!("usable channels with {htlcs} HTLCs"), look, is_done).await?;
@@ -242,6 +294,20 @@ impl Stage {
     pub async fn receive(&self, amount_msat: u64) -> Result<v1::Payment> {
         let invoice = self.invoice(amount_msat, "interop").await?;
         self.peer_pays(&invoice.invoice).succeeds().await?;
+        self.received(&invoice, amount_msat).await
+    }
+
+    /// The same over a new channel. LND calls it active a moment before its router knows it.
+    pub async fn receive_first(&self, amount_msat: u64) -> Result<v1::Payment> {
+        let pay = async || {
+            let invoice = self.invoice(amount_msat, "interop").await?;
+            Ok((self.peer_pays(&invoice.invoice).outcome().await?, invoice))
+        };
+        let (_, invoice) = self.until("the peer's first payment", pay, |(outcome, _)| outcome.is_success()).await?;
+        self.received(&invoice, amount_msat).await
+    }
+
+    async fn received(&self, invoice: &v1::Invoice, amount_msat: u64) -> Result<v1::Payment> {
         let payment = self.ended(&invoice.payment_hash).await?;
         ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{payment:?}");
         ensure!(payment.amount_msat == Some(signed(amount_msat)), "{payment:?}");

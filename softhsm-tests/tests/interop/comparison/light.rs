@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result, ensure};
 use futures::future::try_join_all;
-use holdfast_local::{Custody, Deployment, Gateway, process::Process, used::Used};
+use holdfast_local::{Custody, Deployment, Gateway, process::Process, used::Used, wait::unanswered};
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use serde_json::{Value, json};
 
@@ -99,9 +99,11 @@ pub async fn start() -> Result<(Stage, Gateway)> {
 /// Moves half of the hub's channel to this node.
 pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
     let hub = rest(&*stage.peer)?;
-    stage.until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await, |_| true).await?;
+    stage
+        .until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await.map_err(unanswered), |_| true)
+        .await?;
     // The payer reports success before the payee can spend the money.
-    stage.until("a payment back", async || pay(node, &hub, AMOUNT_MSAT).await, |_| true).await
+    stage.until("a payment back", async || pay(node, &hub, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await
 }
 
 impl Sums {
@@ -151,7 +153,7 @@ pub async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Pe
     let id = peer::start(&*lnd).await?.node_id;
     stage.peer.connect(&id, &lnd.daemon().address())?;
     stage.until("the hub to open a channel", async || stage.peer.open(&id, CAPACITY_SAT, false), |()| true).await?;
-    stage.unconfirmed_transaction("the funding").await?;
+    stage.funding_of(&*lnd).await?;
     stage.mine(6).await?;
     stage.until("LND's channel", async || lnd.channels(), |all| all.iter().any(|it| it.usable)).await?;
     Ok(lnd)

@@ -13,11 +13,11 @@ use holdfast_local::{
     ports::Port,
     postgres::Postgres,
     process::{Launch, Process},
-    wait::wait_for,
+    wait::{unanswered, wait_for},
 };
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::Scene;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::task::spawn_blocking;
 
 use crate::peer::{self, Kind, Peer};
 
@@ -152,9 +152,9 @@ impl<'a> Node<'a> {
             };
             wait_for("LND to open a channel", PAUSE, open).await?;
         }
+        // LND answers when it has broadcast the funding.
+        scene.mine(6).await?;
         let usable = async || {
-            scene.mine(1).await?;
-            sleep(Duration::from_millis(500)).await;
             let usable = active.channels()?.iter().filter(|channel| channel.usable).count();
             Ok(Probe::when(usable == this.peers.len(), (), || format!("{usable} are usable")))
         };
@@ -174,14 +174,18 @@ impl<'a> Node<'a> {
     /// Kills the active process, and waits for a payment by the other one.
     pub async fn pause(mut self) -> Result<()> {
         let (scene, peer) = (self.scene, self.peers[0]);
-        wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready)).await?;
+        wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready).map_err(unanswered))
+            .await?;
         self.process().context("it has no standby")?.kill()?;
         let killed = Instant::now();
         match &mut self.program {
             Program::Ours { .. } => drop(scene.pay(&peer.invoice(AMOUNT_MSAT, "comparison").await?).await?),
             Program::Lnd { active, cluster: Some(cluster) } => {
                 std::mem::swap(active, &mut cluster.standby);
-                wait_for("a payment", PAUSE, async || self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready)).await?;
+                wait_for("a payment", PAUSE, async || {
+                    self.send(peer, AMOUNT_MSAT).await.map(Probe::Ready).map_err(unanswered)
+                })
+                .await?;
             }
             Program::Lnd { .. } | Program::Ldk(_) => bail!("it has no standby"),
         }

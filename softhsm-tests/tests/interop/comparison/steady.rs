@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
-use holdfast_local::{Replica, postgres::Postgres, process::Process, used::Used};
+use holdfast_local::{Replica, postgres::Postgres, process::Process, used::Used, wait::unanswered};
 use holdfast_softhsm_tests::rest::Rest;
 use tokio::time::sleep;
 
@@ -70,7 +70,9 @@ async fn beside_lnd() -> Result<()> {
         if minute == minutes + 1 {
             println!("with an interval of {interval_ms} ms");
             set_interval(leader, interval_ms).await?;
-            stage.until("a payment", async || pay(&nodes[0], &hub, AMOUNT_MSAT).await, |_| true).await?;
+            stage
+                .until("a payment", async || pay(&nodes[0], &hub, AMOUNT_MSAT).await.map_err(unanswered), |_| true)
+                .await?;
         }
         let counted = counts().await?;
         let before = seconds()?;

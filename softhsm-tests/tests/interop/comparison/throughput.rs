@@ -8,7 +8,12 @@ use std::{
 
 use anyhow::Result;
 use futures::future::join_all;
-use holdfast_local::{Probe, used::Used, wait::wait_for, web};
+use holdfast_local::{
+    Probe,
+    used::Used,
+    wait::{unanswered, wait_for},
+    web,
+};
 use holdfast_proto::node::v1;
 use tokio::time::{sleep, sleep_until};
 
@@ -32,11 +37,14 @@ pub async fn measure(node: &Node<'_>, minutes: u32) -> Result<()> {
         }
     };
     for peer in peers.iter().cycle().take(8 * peers.len()) {
-        wait_for("a peer's share", PAUSE, async || node.send(peer, 1_000_000_000).await.map(Probe::Ready)).await?;
+        let share = async || node.send(peer, 1_000_000_000).await.map(Probe::Ready).map_err(unanswered);
+        wait_for("a peer's share", PAUSE, share).await?;
     }
     for lane in 0..3 * peers.len() {
         let works = async || {
-            let paid = wait_for("a payment", WARM_UP, async || payment(lane).await.map(Probe::Ready)).await;
+            let paid =
+                wait_for("a payment", WARM_UP, async || payment(lane).await.map(Probe::Ready).map_err(unanswered))
+                    .await;
             if paid.is_err() {
                 // LDK repeats its gossip every six blocks.
                 node.scene.mine(6).await?;

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::{Gateway, sockets};
+use holdfast_local::{Gateway, sockets, wait::unanswered};
 use holdfast_softhsm_tests::rest::{Rest, number, until_state};
 use serde_json::Value;
 use tokio::{
@@ -41,7 +41,7 @@ async fn of_a_lone_payment() -> Result<()> {
     let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, light::rest(&*stage.peer)?);
     light::fill(&stage, &ours).await?;
     // The payer has the preimage a round trip before the money is ours to spend.
-    stage.until("a first payment", async || pay(&ours, &peer, AMOUNT_MSAT).await, |_| true).await?;
+    stage.until("a first payment", async || pay(&ours, &peer, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await?;
     for (direction, from, to, subscribes) in [
         ("Received", &peer, &ours, false),
         ("Sent", &ours, &peer, false),

@@ -3,6 +3,7 @@
 use anyhow::{Context, Result};
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_softhsm_tests::{
+    onchain::output_of,
     rest::{Rest, number, text},
     secret,
 };
@@ -34,18 +35,15 @@ async fn lnd_and_the_gateway_report_force_closes_alike() -> Result<()> {
 
 /// What the closer and its peer report. The peer claims the payment on chain.
 async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>; 2]> {
-    let confirm = async |blocks| {
-        stage.until("a transaction", async || stage.bitcoind().mempool().await, |it| !it.is_empty()).await?;
-        stage.mine(blocks).await
-    };
     stage.connect().await?;
     let node = peer.get("/v1/getinfo").await?["identity_pubkey"].take();
     let request = json!({ "node_pubkey_string": node, "local_funding_amount": 900_000, "private": true });
     closer.ok("POST /v1/channels", request).await?;
-    confirm(6).await?;
+    stage.our_funding().await?;
+    stage.mine(6).await?;
     let point = stage.carries(0).await?.pop().context("no channel")?.funding_outpoint;
     let share = peer.ok("POST /v1/invoices", json!({ "value": 50_000 })).await?["payment_request"].take();
-    let pay = async || closer.ok("POST /v2/router/send", json!({ "payment_request": share })).await;
+    let pay = async || Ok(closer.call("POST /v2/router/send", json!({ "payment_request": share })).await?.1);
     stage.until("the peer's share", pay, |it| it["result"]["status"] == "SUCCEEDED").await?;
     stage.carries(0).await?;
     let (preimage, hash) = secret();
@@ -77,7 +75,8 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
     let is_output = |it: &Value, sat: i64| it["outpoint"]["txid_str"] == txid.as_str() && it["amount_sat"] == sat;
     let anchor = entry("anchor", closer, SWEEPS, &|it: &Value| is_output(it, 330)).await?;
     // LND counts a close from three confirmations. At six, we sweep our balance in the peer's commitment.
-    confirm(3).await?;
+    let commitment = stage.unconfirmed(txid.parse()?).await?;
+    stage.mine(3).await?;
     let own = entry("own close", closer, IN_LIMBO, &has_htlc).await?;
     let peers = entry("peer's close", peer, IN_LIMBO, &has_htlc).await?;
 
@@ -99,7 +98,9 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
         stage.mine(blocks.try_into()?).await?;
     }
     // LND's sweeper may still be many blocks behind. It gives up on a sweep that confirms in a block that it has not seen.
-    confirm(1).await?;
+    let largest_sat = commitment.output.iter().map(|output| output.value.to_sat()).max().context("no output")?;
+    stage.unconfirmed_spender("the sweep of the closer's balance", output_of(&commitment, largest_sat)).await?;
+    stage.mine(1).await?;
     let (status, answer) = settled.await??;
     // The gateway asks for another call until the claim has its receipt.
     assert!([200, 503].contains(&status), "{answer}");

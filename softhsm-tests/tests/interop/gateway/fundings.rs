@@ -57,7 +57,8 @@ async fn lnd_gets_channels_from_a_psbt_and_from_a_batch() -> Result<()> {
     );
     let batch = lncli(format!("batchopenchannel --sat_per_vbyte 3 {}", json!(channels)))?;
     ensure!(block_in_place(|| batch.wait_with_output())?.status.success());
-    stage.until("the batch", async || stage.bitcoind().mempool().await, |txids| txids.len() == 1).await?;
+    let txid = stage.our_funding().await?;
+    ensure!(stage.bitcoind().mempool().await? == [txid], "the batch must be one transaction");
     stage.mine(6).await?;
     stage.until("the batch's channels", &usable, |count| *count == 3).await?;
     stage.ledger_is_equal().await?;

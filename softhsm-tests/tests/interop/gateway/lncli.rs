@@ -71,9 +71,9 @@ pub async fn daily_commands(stage: &Stage, gateway: &Gateway) -> Result<()> {
     let point = async || {
         let channels = lncli("listchannels --active_only")?["channels"].take();
         let mut points = channels.as_array().into_iter().flatten().map(|channel| text(&channel["channel_point"]));
-        points.find(|point| point.starts_with(&txid.to_string())).map(str::to_owned).context("it is not active")
+        Ok(points.find(|point| point.starts_with(&txid.to_string())).map(str::to_owned))
     };
-    let point = stage.until("the channel", point, |_| true).await?;
+    let point = stage.until_some("the channel", point).await?;
     let txid = text(&lncli(&format!("closechannel --chan_point {point}"))?["closing_txid"]).parse()?;
     stage.until("the close", mempool, |txids| txids.contains(&txid)).await.map(drop)
 }

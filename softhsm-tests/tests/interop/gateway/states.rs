@@ -5,7 +5,11 @@ use std::{cell::Cell, collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context, Result, ensure};
 use base64::{Engine, prelude::BASE64_STANDARD};
-use holdfast_local::{Probe, process::Launch, wait::wait_for};
+use holdfast_local::{
+    Probe,
+    process::Launch,
+    wait::{unanswered, wait_for},
+};
 use holdfast_softhsm_tests::{
     PROMPT,
     rest::{Lines, Rest, number, text},
@@ -115,7 +119,8 @@ impl Both<'_> {
         let request = json!({ "node_pubkey_string": self.stage.peer_id, "local_funding_amount": 900_000, "push_sat": 50_000, "private": true });
         self.ours.ok("POST /v1/channels", request).await?;
         self.agree("a channel opens").await;
-        self.confirm(6).await?;
+        self.stage.our_funding().await?;
+        self.stage.mine(6).await?;
         self.stage.carries(0).await?;
         self.agree("both are open").await;
 
@@ -161,12 +166,11 @@ impl Both<'_> {
             self.ours.open(&route, Value::Null).await?.result().await?;
             let waiting = self.pending("waiting_close_channels").await?;
             let txid = text(&waiting["closing_txid"]).parse()?;
-            let tx =
-                self.stage.until("the close", async || self.stage.bitcoind().unconfirmed(txid).await, |_| true).await?;
+            let tx = self.stage.unconfirmed(txid).await?;
             let sat = number(&waiting["channel"]["local_balance"]);
             ensure!(tx.output.iter().any(|output| output.value.to_sat() == sat.unsigned_abs()), "{waiting} {tx:?}");
             ensure!(number(&waiting["limbo_balance"]) == sat, "{waiting}");
-            self.confirm(6).await?;
+            self.stage.mine(6).await?;
             // After a force-close, each end is done when it has its own money.
             if !force {
                 self.agree("a channel has closed").await;
@@ -194,15 +198,11 @@ impl Both<'_> {
         self.stage.until(list, first, Value::is_object).await
     }
 
-    async fn confirm(&self, blocks: u32) -> Result<()> {
-        self.stage.until("a transaction", async || self.stage.bitcoind().mempool().await, |it| !it.is_empty()).await?;
-        self.stage.mine(blocks).await
-    }
-
     /// Prints a difference and goes on, so that one run shows all.
     async fn agree(&self, when: &str) {
         let differences = async || {
-            let (mut ours, mut lnds) = (view(&self.ours, str::to_owned).await?, view(&self.lnd, mirror).await?);
+            let (mut ours, mut lnds) =
+                (view(&self.ours, str::to_owned).await?, view(&self.lnd, mirror).await.map_err(unanswered)?);
             ours.retain(|field, value| lnds.get(field) != Some(&*value) || lnds.remove(field).is_none());
             Ok(Probe::when(ours.is_empty() && lnds.is_empty(), (), || format!("{ours:?}, but LND: {lnds:?}")))
         };

@@ -6,9 +6,9 @@ use std::{
     time::{SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bitcoin::OutPoint;
-use holdfast_local::{Outcome, ports::Port, process::Launch};
+use holdfast_local::{Outcome, ports::Port, process::Launch, wait::unanswered};
 use serde_json::{Value, json};
 
 use super::{
@@ -52,8 +52,10 @@ impl Cln {
     }
 
     fn call(&self, method: &str, parameters: Value) -> Result<Value> {
-        let mut answer = self.answer(method, parameters)?;
-        ensure!(answer["error"].is_null(), "{method}: {}", answer["error"]);
+        let mut answer = self.answer(method, parameters).map_err(unanswered)?;
+        if !answer["error"].is_null() {
+            return Err(unanswered(anyhow!("{method}: {}", answer["error"])));
+        }
         Ok(answer["result"].take())
     }
 
@@ -74,7 +76,9 @@ impl Peer for Cln {
     fn info(&self) -> Result<Info> {
         let info = self.call("getinfo", json!({}))?;
         let is_synced = info["warning_bitcoind_sync"].is_null() && info["warning_lightningd_sync"].is_null();
-        ensure!(is_synced, "Core Lightning is behind the chain");
+        if !is_synced {
+            return Err(unanswered(anyhow!("Core Lightning is behind the chain")));
+        }
         Ok(Info {
             node_id: text(&info["id"])?,
             version: text(&info["version"])?,

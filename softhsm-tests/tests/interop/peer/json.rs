@@ -7,14 +7,20 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::ports::Port;
+use holdfast_local::{ports::Port, wait::unanswered};
 use serde_json::{Deserializer, Value};
 
 /// The longest that a test holds a payment.
 pub const PATIENCE: Duration = Duration::from_secs(900);
 
 /// `request` is a method and a path. Each of `headers` ends with CRLF.
+///
+/// A peer refuses calls while it starts or follows the chain, so each error counts as no answer.
 pub fn http(port: &Port, request: &str, headers: &str, body: &str) -> Result<Value> {
+    exchange(port, request, headers, body).map_err(unanswered)
+}
+
+fn exchange(port: &Port, request: &str, headers: &str, body: &str) -> Result<Value> {
     let mut stream = TcpStream::connect(port.address())?;
     stream.set_read_timeout(Some(PATIENCE))?;
     // HTTP/1.0 has no chunks.

@@ -1,8 +1,8 @@
 //! LND, through its REST API.
 
-use anyhow::{Context, Result, ensure};
-use bitcoin::OutPoint;
-use holdfast_local::{Outcome, ports::Port, process::Launch};
+use anyhow::{Context, Result, anyhow};
+use bitcoin::{OutPoint, Txid};
+use holdfast_local::{Outcome, ports::Port, process::Launch, wait::unanswered};
 use serde_json::{Value, json};
 
 use super::{
@@ -48,13 +48,21 @@ impl Peer for Lnd {
         http(&self.rest, &format!("POST {path}"), "", &body.to_string())
     }
 
+    fn pending_funding(&self) -> Result<Option<Txid>> {
+        let pending = self.get("/v1/channels/pending")?;
+        let point = pending["pending_open_channels"][0]["channel"]["channel_point"].as_str();
+        Ok(point.map(str::parse::<OutPoint>).transpose()?.map(|point| point.txid))
+    }
+
     fn daemon(&self) -> &Daemon {
         &self.daemon
     }
 
     fn info(&self) -> Result<Info> {
         let (state, info) = (self.get("/v1/state")?, self.get("/v1/getinfo")?);
-        ensure!(state["state"] == "SERVER_ACTIVE" && info["synced_to_chain"] == true, "LND is behind the chain");
+        if state["state"] != "SERVER_ACTIVE" || info["synced_to_chain"] != true {
+            return Err(unanswered(anyhow!("LND is behind the chain")));
+        }
         let (node_id, version) = (text(&info["identity_pubkey"])?, text(&info["version"])?);
         Ok(Info { node_id, version, height: number(&info["block_height"])? })
     }
@@ -69,7 +77,7 @@ impl Peer for Lnd {
 
     fn connect(&self, node_id: &str, address: &str) -> Result<()> {
         match self.post("/v1/peers", json!({"addr": {"pubkey": node_id, "host": address}})) {
-            Err(error) if !error.to_string().contains("already connected") => Err(error),
+            Err(error) if !format!("{error:#}").contains("already connected") => Err(error),
             _ => Ok(()),
         }
     }
@@ -126,7 +134,9 @@ impl Peer for Lnd {
         }
         // Or it would avoid the route for an hour.
         self.post("/v2/router/mc/reset", json!({}))?;
-        ensure!(answer["result"]["status"] == "FAILED", "the payment has not ended: {answer}");
+        if answer["result"]["status"] != "FAILED" {
+            return Err(unanswered(anyhow!("the payment has not ended: {answer}")));
+        }
         Ok(Outcome::Failed { reason: answer["result"].to_string() })
     }
 

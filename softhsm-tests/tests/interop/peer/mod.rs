@@ -63,6 +63,11 @@ pub trait Peer: Send + Sync {
         bail!("the peer is not LND")
     }
 
+    /// The funding transaction of its channel that waits for confirmations. Only LND is asked for it.
+    fn pending_funding(&self) -> Result<Option<Txid>> {
+        bail!("the peer is not LND")
+    }
+
     fn offer(&self, _amount_msat: u64) -> Result<String> {
         bail!("the peer has no offers")
     }
