@@ -7,6 +7,8 @@ pub mod cli;
 pub mod cluster;
 pub mod coins;
 pub mod electrum;
+pub mod expiries;
+mod lanes;
 mod last_check;
 pub mod ledger;
 pub mod onchain;

@@ -7,7 +7,12 @@ use std::{env, path::Path, time::Instant};
 
 use anyhow::{Context, Result};
 use bitcoin::Amount;
-use holdfast_local::{Counterparty, Deployment, Probe, postgres::Backup, programs::Programs, wait::wait_for};
+use holdfast_local::{
+    Counterparty, Deployment, Probe,
+    postgres::Backup,
+    programs::Programs,
+    wait::{unanswered, wait_for},
+};
 use holdfast_proto::node::v1::PaymentStatus;
 use holdfast_softhsm_tests::{PROMPT, Scene, cli::answer, onchain::outpoint, rest::Rest, secret};
 use ldk_node::{
@@ -207,8 +212,9 @@ impl Round<'_> {
         self.exchange.inquire().await;
         if self.plan.alice_leaves {
             scene.alice().resume().await?;
+            let alice = scene.alice();
             let dial =
-                async || scene.connect_to(scene.alice().node_id(), scene.alice().address()).await.map(Probe::Ready);
+                async || scene.connect_to(alice.node_id(), alice.address()).await.map(Probe::Ready).map_err(unanswered);
             wait_for("a connection to alice", PROMPT, dial).await?;
         }
         let is_accepted = async || Ok(Probe::when(was_behind || accept()?["was_behind"] == true, (), String::new));

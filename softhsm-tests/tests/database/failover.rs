@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use holdfast_local::{Outcome, Probe, process::Process, web};
+use holdfast_local::{Outcome, Probe, process::Process, wait::unanswered, web};
 use holdfast_softhsm_tests::{
     Scene, Stream,
     cluster::{Cluster, Layout, PATIENCE, succeed},
@@ -132,7 +132,8 @@ async fn p2_without_a_standby_no_payment_settles() {
     standbys.iter().for_each(|standby| standby.kill_postgres().unwrap());
     let begin = Instant::now();
     let names = async || {
-        let names = cluster.machines[primary].run(&["sql", "-Atc", "SHOW synchronous_standby_names"])?;
+        let names =
+            cluster.machines[primary].run(&["sql", "-Atc", "SHOW synchronous_standby_names"]).map_err(unanswered)?;
         assert_ne!(names.trim(), "", "Patroni has given up synchronous commits");
         Ok(Probe::when(begin.elapsed() > Duration::from_secs(8), (), || names))
     };
@@ -162,7 +163,7 @@ async fn p7_no_replica_is_ready_without_a_primary_and_a_hanging_archive_stops_no
     primary.signal(Signal::KILL);
     let other = cluster.machines.iter().find(|machine| machine.name != primary.name).unwrap();
     other.run(&["patroni", "resume"]).unwrap();
-    let promoted = async || other.run(&["sql", "-c", "SELECT"]).map(Probe::Ready);
+    let promoted = async || other.run(&["sql", "-c", "SELECT"]).map(Probe::Ready).map_err(unanswered);
     cluster.explain(scene.wait_for("a new primary", PATIENCE, promoted).await).unwrap();
     resumes(&cluster, &scene, &mut stream).await;
     cluster.explain(stream.finish(&scene).await).unwrap();

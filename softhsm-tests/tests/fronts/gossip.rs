@@ -1,8 +1,8 @@
 //! The gossip that fronts serve to peers.
 
 use bitcoin::constants::ChainHash;
-use holdfast_local::{Probe, crowd::Crowd};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_local::{Probe, crowd::Crowd, wait::unanswered};
+use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
 use holdfast_wire::bolt8::Keypair;
 use ldk_node::lightning::ln::msgs::{QueryChannelRange, ReplyChannelRange};
 
@@ -14,17 +14,17 @@ async fn a_closed_channel_is_no_longer_passed_on() {
     let front = &scene.fronts()[0];
     let crowd = Crowd::at(&scene, &front.peer_address()).await.unwrap();
     let lists = async |count: usize| {
-        let mut peer = crowd.join(0, &Keypair::random()).await?;
+        let mut peer = crowd.join(0, &Keypair::random()).await.map_err(unanswered)?;
         peer.send(&QueryChannelRange { chain_hash: ChainHash::REGTEST, first_blocknum: 0, number_of_blocks: u32::MAX })
             .await?;
         let ids = peer.expect::<ReplyChannelRange>().await?.short_channel_ids;
         Ok(Probe::when(ids.len() == count, (), || format!("{ids:?}")))
     };
     scene.wait_for("the front to list both channels", PROMPT, async || lists(2).await).await.unwrap();
-    scene.ok(&["channel", "close", &scene.channels().await.unwrap()[0].channel_id]);
-    let broadcast = async || Ok(Probe::when(!scene.bitcoind().mempool().await?.is_empty(), (), String::new));
-    scene.wait_for("the closing transaction", PROMPT, broadcast).await.unwrap();
-    scene.mine(1).await.unwrap();
+    let channel = scene.channels().await.unwrap().remove(0);
+    scene.ok(&["channel", "close", &channel.channel_id]);
+    let close = scene.unconfirmed_spender("the close", outpoint(&channel.funding_outpoint).unwrap()).await.unwrap();
+    scene.confirm(&[close.compute_txid()]).await.unwrap();
     scene.wait_for("the front to list one channel", PROMPT, async || lists(1).await).await.unwrap();
 
     // A new front has only the leader's graph.

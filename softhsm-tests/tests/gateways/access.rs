@@ -1,11 +1,12 @@
 //! Who may call what, for how long, and how much.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command};
+use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use holdfast_local::{Deployment, Gateway, Probe, web};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    expiries::before_expiry,
     rest::{Lines, Rest, text},
 };
 use serde_json::{Value, json};
@@ -177,13 +178,18 @@ async fn an_end_reaches_all_gateways_and_their_streams(scene: &Scene, one: &Gate
     let new = new.args(["token", "new", "shop", "--role", "read", "--config"]).arg(one.configuration()).output()?;
     let (token, hint) = (String::from_utf8(new.stdout)?, String::from_utf8(new.stderr)?);
     let revoked = Rest::of(other)?.bearer(token.trim());
-    let expiring = Rest::with_role(other, "read", &["--expiry", "3s"])?;
-    let mut streams = Vec::new();
-    for rest in [&revoked, &expiring] {
+    let subscribe = async |rest: &Rest| {
         let mut stream = rest.open("GET /holdfast/v1/events", Value::Null).await?;
-        assert!(stream.data().await?["cursor"].is_string());
-        streams.push(stream);
-    }
+        let first = stream.data().await?;
+        ensure!(first["cursor"].is_string(), "{first}");
+        Ok(stream)
+    };
+    let subscribe_briefly = async |lifetime: Duration| {
+        let rest = Rest::with_role(other, "read", &["--expiry", &format!("{}s", lifetime.as_secs())])?;
+        Ok((subscribe(&rest).await?, rest))
+    };
+    let (expiring_stream, expiring) = before_expiry(subscribe_briefly).await?;
+    let streams = [subscribe(&revoked).await?, expiring_stream];
     one.command(&["token", "revoke", hint.split_whitespace().last().context("no id")?]).run()?;
     for (mut stream, why) in streams.into_iter().zip(["was revoked", "has expired"]) {
         let error = stream.data().await?;

@@ -178,7 +178,9 @@ impl Run<'_> {
         let scene = self.scene;
         let have_ended = async || {
             let is_over = scene.payments().await?.iter().all(|it| it.status() != PaymentStatus::Pending);
-            let has_all = self.paid.iter().all(|it| scene.alice().received_msat(hash(it)) == [AMOUNT_MSAT]);
+            let received_msat: Vec<_> = self.paid.iter().map(|it| scene.alice().received_msat(hash(it))).collect();
+            ensure!(received_msat.iter().all(|all| all.len() <= 1), "an invoice was paid twice: {received_msat:?}");
+            let has_all = received_msat.iter().all(|all| *all == [AMOUNT_MSAT]);
             Ok(Probe::when(is_over && has_all, (), || format!("ended: {is_over}, received: {has_all}")))
         };
         scene.wait_for("all payments to end", PROMPT, have_ended).await?;

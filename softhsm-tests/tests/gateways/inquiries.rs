@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use axum::{Router, http::StatusCode, routing::post};
 use holdfast_local::{Gateway, Probe, wait::wait_for};
 use holdfast_softhsm_tests::{
@@ -103,7 +103,7 @@ pub async fn a_pushed_failure_is_final(scene: &Scene, taker: &Gateway) -> Result
         }
         let by_webhook = async || {
             let first = hooked.lock().unwrap().iter().find_map(|event| failed(&event["data"]["payment"]));
-            first.map(Probe::Ready).context("no failure")
+            Ok(Probe::some(first, || "no failure".into()))
         };
         let by_webhook = scene.wait_for("the webhook", 3 * PROMPT, by_webhook).await?;
         assert_eq!(vec![by_lnd, by_events, Some(by_webhook)], vec![Some(hash(&delayed).to_string()); 3]);
@@ -123,7 +123,7 @@ pub async fn a_pushed_failure_is_final(scene: &Scene, taker: &Gateway) -> Result
     let first = async || {
         let mut payments = hooked.lock().unwrap().clone().into_iter().map(|event| event["data"]["payment"].clone());
         let first = payments.find(|it| it["label"] == "first" && text(&it["status"]).ends_with("FAILED"));
-        first.map(Probe::Ready).context("no failure")
+        Ok(Probe::some(first, || "no failure".into()))
     };
     let first = scene.wait_for("the first label's failure", PROMPT, first).await?.to_string();
     assert!(!first.contains(&hash(&invoice).to_string()) && !first.contains(&invoice), "{first}");

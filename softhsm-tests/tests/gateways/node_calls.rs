@@ -1,6 +1,6 @@
 //! What shops and exchanges need of the node, through the command line. The peers and bitcoind are the witnesses.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use base64::{
     Engine,
     prelude::{BASE64_STANDARD, BASE64_URL_SAFE},
@@ -12,6 +12,7 @@ use bitcoin::{
 use holdfast_local::Probe;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    onchain::outpoint,
     rest::{Rest, number, text},
 };
 use ldk_node::{
@@ -77,7 +78,9 @@ async fn records_travel_both_ways(scene: &Scene, rest: &Rest) -> Result<()> {
     let records = vec![record, CustomTlvRecord { type_num: 34_349_334, value: b"thanks".into() }];
     let id = tokio::task::block_in_place(|| payer.send_with_custom_tlvs(900_000, ours, None, records))?;
     let is_settled = async || {
-        let invoice = rest.get(&format!("/v1/invoice/{}", hex::encode(id.0))).await?;
+        let (status, invoice) = rest.call(&format!("GET /v1/invoice/{}", hex::encode(id.0)), Value::Null).await?;
+        // The node knows a keysend only once it has arrived.
+        ensure!([200, 404, 503].contains(&status), "{status} {invoice}");
         Ok(Probe::when(invoice["state"] == "SETTLED", invoice.clone(), || invoice.to_string()))
     };
     let invoice = scene.wait_for("alice's keysend", PROMPT, is_settled).await?;
@@ -144,13 +147,13 @@ async fn one_transaction_pays_many(scene: &Scene, rest: &Rest) -> Result<()> {
     assert!(scene.fails(&[&send[..], &["1sat"]].concat()).contains("fee"));
     let sent = scene.ok(&[&send[..], &[&format!("{}sat", 2 * quoted)]].concat());
 
-    let tx = scene.unconfirmed_transaction("the payouts").await?;
+    let tx = scene.unconfirmed_payment(&addresses[0]).await?;
     assert_eq!(tx.compute_txid(), text(&sent["txid"]).parse::<Txid>()?);
     for (address, sat) in addresses.iter().zip([21_000, 22_000]) {
         let paid: Vec<_> = tx.output.iter().filter(|out| out.script_pubkey == address.script_pubkey()).collect();
         assert_eq!(paid.iter().map(|out| out.value).collect::<Vec<_>>(), [Amount::from_sat(sat)]);
     }
-    scene.mine(1).await?;
+    scene.confirm(&[tx.compute_txid()]).await?;
     let (listed, fee) = (&scene.ok(&["wallet", "transactions"])["transactions"][0], number(&sent["fee_sat"]));
     assert_eq!(
         (&listed["txid"], number(&listed["change_sat"]), text(&listed["label"])),
@@ -189,7 +192,8 @@ async fn a_closed_channel_is_listed(scene: &Scene, rest: &Rest) -> Result<()> {
     let route = format!("DELETE /v1/channels/{}", channel.funding_outpoint.replace(':', "/"));
     let mut updates = rest.open(&route, Value::Null).await?;
     assert!(updates.result().await?["close_pending"].is_object());
-    let txid = scene.unconfirmed_transaction("the close").await?.compute_txid().to_string();
+    let txid =
+        scene.unconfirmed_spender("the close", outpoint(&channel.funding_outpoint)?).await?.compute_txid().to_string();
     scene.take_over().await?;
     scene.mine(6).await?;
     assert_eq!(updates.result().await?["chan_close"]["success"], true);

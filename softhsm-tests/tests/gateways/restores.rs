@@ -121,7 +121,7 @@ async fn p6_a_restore_denies_nothing_that_was_paid_and_an_operator_decides_the_r
     let address = alice.new_address().await?.to_string();
     let send = ["wallet", "send", &address, "200000sat", "--idempotency-key", "on chain"];
     let sent = scene.ok(&send);
-    scene.unconfirmed_transaction("the withdrawal").await?;
+    scene.unconfirmed(text(&sent["txid"]).parse()?).await?;
     scene.in_flight(0).await?;
     let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap();
 
@@ -303,15 +303,13 @@ async fn p6_a_lost_payment_that_its_payee_claims_on_chain_succeeds() -> Result<(
     let commitment = scene.unconfirmed_spender("alice's commitment", funding).await?;
     scene.postgres().restore(&old).await?;
     scene.start_replicas().await?;
-    scene.mine(1).await?;
+    scene.confirm(&[commitment.compute_txid()]).await?;
+    let mut claims = Vec::new();
     for held in [ordered, unordered] {
-        let is_claimed = async || {
-            scene.mine(1).await?;
-            let is_unspent = scene.bitcoind().is_unspent(output_of(&commitment, held.amount_sat)).await?;
-            Ok(Probe::when(!is_unspent, (), String::new))
-        };
-        scene.wait_for("alice's claim", PROMPT, is_claimed).await?;
+        let claim = scene.unconfirmed_spender("alice's claim", output_of(&commitment, held.amount_sat)).await?;
+        claims.push(claim.compute_txid());
     }
+    scene.confirm(&claims).await?;
     scene.mine(7).await?;
 
     scene.ok(&["database", "accept-loss", "--yes"]);

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use base64::{Engine, prelude::BASE64_STANDARD};
-use bitcoin::{Address, Amount, Network, Txid};
+use bitcoin::{Address, Amount, Network};
 use holdfast_local::{Gateway, Probe};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -100,13 +100,12 @@ async fn a_withdrawal_stays_its_owners(scene: &Scene, shop: &Rest, mint: &Rest, 
     let request = json!({ "addr": address, "amount": 20_000, "sat_per_vbyte": 2, "label": "for carol" });
     let mut txid = text(&shop.ok("POST /v1/transactions", request).await?["txid"]).to_owned();
     for (rest, rate) in [(whole, 5), (shop, 9)] {
-        in_mempool(scene, &txid).await?;
+        scene.unconfirmed(txid.parse()?).await?;
         let bump = json!({ "outpoint": { "txid_str": txid }, "sat_per_vbyte": rate });
         assert_eq!(mint.call("POST /v2/wallet/bumpfee", bump.clone()).await?.0, 404);
         txid = text(&rest.ok("POST /v2/wallet/bumpfee", bump).await?["status"]).replace("replaced by ", "");
     }
-    in_mempool(scene, &txid).await?;
-    scene.mine(1).await?;
+    scene.confirm(&[txid.parse()?]).await?;
     for path in ["/v1/transactions", "/holdfast/v1/wallet/utxos"] {
         for (rest, sees_label) in [(shop, true), (whole, true), (mint, false)] {
             let list = rest.get(path).await?.to_string();
@@ -114,12 +113,6 @@ async fn a_withdrawal_stays_its_owners(scene: &Scene, shop: &Rest, mint: &Rest, 
         }
     }
     Ok(())
-}
-
-async fn in_mempool(scene: &Scene, txid: &str) -> Result<()> {
-    let txid: Txid = txid.parse()?;
-    let is_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.contains(&txid), (), String::new));
-    scene.wait_for("the withdrawal in the mempool", PROMPT, is_sent).await
 }
 
 async fn only_its_owner_ends_a_held_payment(scene: &Scene, shop: &Rest, successor: &Rest, mint: &Rest) -> Result<()> {

@@ -28,8 +28,10 @@ async fn operators_tools_get_their_calls_and_scopes_keep_clients_apart() -> Resu
     a_websocket_pays(&scene, &gateway).await?;
     scopes::clients_are_kept_apart(&scene, &gateway).await?;
     a_withdrawal_is_labelled_and_bumped(&scene, &admin).await?;
-    let check = async || reader.get("/holdfast/v1/ledger/check").await;
-    assert_eq!(check().await?["compare_time"], check().await?["compare_time"], "a reader has caused two checks");
+    let check = async || anyhow::Ok(reader.get("/holdfast/v1/ledger/check").await?["compare_time"].take());
+    // The leader's own check may fall between two of them.
+    let times = [check().await?, check().await?, check().await?];
+    assert!(times[0] == times[1] || times[1] == times[2], "a reader has caused each check: {times:?}");
     a_policy_reaches_the_peer_and_outlives_the_leader(&scene, &admin).await?;
 
     for is_synced in [true, false] {
@@ -46,8 +48,8 @@ pub async fn announced(scene: &Scene, channel: &v1::Channel, is_it: impl Fn(&Cha
     let (id, us) =
         (scid::parse(&channel.short_channel_id).context("no id")?, NodeId::from_pubkey(&scene.node_id().await?));
     let knows = async || {
-        let known = scene.alice().node().network_graph().channel(id).context("not announced")?;
-        let policy = if known.node_one == us { known.one_to_two } else { known.two_to_one };
+        let known = scene.alice().node().network_graph().channel(id);
+        let policy = known.and_then(|known| if known.node_one == us { known.one_to_two } else { known.two_to_one });
         Ok(Probe::when(policy.as_ref().is_some_and(&is_it), (), || format!("{policy:?}")))
     };
     scene.wait_for("alice to get our policy", PROMPT, knows).await
@@ -144,8 +146,8 @@ async fn a_withdrawal_is_labelled_and_bumped(scene: &Scene, rest: &Rest) -> Resu
     assert!(number(&rest.get("/v2/wallet/estimatefee/6").await?["sat_per_kw"]) >= 253);
     let request =
         json!({ "addr": scene.alice().new_address().await?.to_string(), "amount": 20_000, "sat_per_vbyte": 2 });
-    rest.ok("POST /v1/transactions", request).await?;
-    let txid = scene.unconfirmed_transaction("the withdrawal").await?.compute_txid();
+    let txid: bitcoin::Txid = text(&rest.ok("POST /v1/transactions", request).await?["txid"]).parse()?;
+    scene.unconfirmed(txid).await?;
     let label = json!({ "txid": BASE64_STANDARD.encode(txid.to_byte_array()), "label": "rent" });
     for status in [200, 409] {
         assert_eq!(rest.call("POST /v2/wallet/tx/label", label.clone()).await?.0, status);

@@ -161,7 +161,7 @@ async fn webhooks_and_streams_miss_no_event() -> Result<()> {
 
     let rest = Rest::with_role(&second, "invoice", &["--scope", "mint"])?;
     let own = rest.ok("POST /holdfast/v1/invoices", json!({})).await?;
-    let heard = async || Ok(Probe::Ready(mint.lock().unwrap().accepted.first().cloned().context("no event")?));
+    let heard = async || Ok(Probe::some(mint.lock().unwrap().accepted.first().cloned(), || "no event".into()));
     let heard = scene.wait_for("the scope's first event", holdfast_softhsm_tests::PROMPT, heard).await?;
     assert_eq!(heard["data"]["payment"]["payment_hash"], own["payment_hash"]);
     Ok(())
@@ -187,7 +187,7 @@ async fn a_gateway_that_cannot_reach_the_receiver_lets_another_deliver() -> Resu
     let other = scene.start_gateway("gateway-2", &table(url)).await?;
 
     let invoice = Rest::with_role(&other, "invoice", &[])?.ok("POST /holdfast/v1/invoices", json!({})).await?;
-    let heard = async || Ok(Probe::Ready(receiver.lock().unwrap().accepted.first().cloned().context("no event")?));
+    let heard = async || Ok(Probe::some(receiver.lock().unwrap().accepted.first().cloned(), || "no event".into()));
     let heard = scene.wait_for("the other gateway to deliver", Duration::from_secs(60), heard).await?;
     assert_eq!(heard["data"]["payment"]["payment_hash"], invoice["payment_hash"]);
     let is_calm = async || {

@@ -37,8 +37,7 @@ async fn the_last_policy_arrives(scene: &Scene) -> Result<()> {
     let (alice, (leader, mut client)) = (scene.alice(), scene.leader().await?);
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     alice.open_channel(scene.node_id().await?, &leader.peer_address(), 1_000_000, false).await?;
-    scene.unconfirmed_transaction("the funding").await?;
-    scene.mine(6).await?;
+    scene.bury_funding(alice, |_| true).await?;
     scene.channels_usable(1).await?;
 
     let channel_id = scene.channels().await?.remove(0).channel_id;
@@ -88,9 +87,18 @@ async fn a_payment_waits_for_a_full_channel(scene: &Scene) -> Result<()> {
     // The call goes on without its caller, so the earlier failure must not show while it waits for the signer.
     let signer = scene.signer().process();
     signer.freeze()?;
-    let _ = timeout(Duration::from_secs(3), pay(retry.clone())).await;
-    let listed = client.clone().list_payments(v1::ListPaymentsRequest::default()).await;
+    let list = async || client.clone().list_payments(v1::ListPaymentsRequest::default()).await;
+    let has_begun = async || {
+        let status = list().await?.get_ref().payments[0].status();
+        Ok(Probe::when(status == v1::PaymentStatus::Pending, (), || format!("{status:?}")))
+    };
+    let begun = tokio::select! {
+        _ = pay(retry.clone()) => Ok(()),
+        begun = scene.wait_for("the retry to be listed", PROMPT, has_begun) => begun,
+    };
+    let listed = list().await;
     signer.thaw()?;
+    begun?;
     assert_eq!(listed?.get_ref().payments[0].status(), v1::PaymentStatus::Pending);
     let waiting = pay(v1::PayInvoiceRequest { wait: Some(duration(Duration::from_millis(200))), ..retry }).await?;
     assert_eq!(waiting.get_ref().status(), v1::PaymentStatus::Pending);

@@ -30,7 +30,7 @@ async fn the_doctor_finds_what_is_broken() {
         let wanted: BTreeSet<_> = ALWAYS.iter().chain(checks).chain(unconfined).map(ToString::to_string).collect();
         let is_found = async || {
             let output = scene.cli(&["doctor", "--channel-backup", &file]);
-            let report: Value = serde_json::from_slice(&output.stdout)?;
+            let report = super::report(&output)?;
             let findings = report["findings"].as_array().into_iter().flatten();
             let found: BTreeSet<_> = findings.filter_map(|found| Some(found["check"].as_str()?.to_owned())).collect();
             let is_right = found == wanted && output.status.code() == Some(exit);

@@ -103,7 +103,7 @@ fn having(steps: &[Value], result: &str) -> String {
 /// Waits until these are the only findings about rehearsals, rights and the watchtower.
 async fn doctor_finds(scene: &Scene, checks: &[&str]) {
     let is_found = async || {
-        let report: Value = serde_json::from_slice(&scene.cli(&["doctor"]).stdout)?;
+        let report = super::report(&scene.cli(&["doctor"]))?;
         let all = report["findings"].as_array().into_iter().flatten().filter_map(|found| found["check"].as_str());
         let is_ours =
             |check: &&str| ["rehearsal", "rights", "fees", "watchtower"].iter().any(|word| check.contains(word));

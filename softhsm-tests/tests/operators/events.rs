@@ -6,7 +6,7 @@ use std::{
     process::Child,
     sync::{Arc, Mutex},
     thread,
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use holdfast_local::Probe;
@@ -26,7 +26,7 @@ async fn p2_p3_a_watcher_sees_every_event_once_and_in_order_although_leaders_are
     // Each replica leads once and is killed once, so the watcher loses its connection at least once.
     for _ in 0..2 {
         let mut stream = scene.stream().await.unwrap();
-        tokio::time::sleep(Duration::from_millis(700)).await;
+        stream.each_lane_pays(&scene, 2).await.unwrap();
         let (leader, _) = scene.leader().await.unwrap();
         leader.kill().unwrap();
         stream.settles_after(&scene, Instant::now()).await.unwrap();

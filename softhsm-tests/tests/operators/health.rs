@@ -9,10 +9,10 @@ use std::{
 
 use anyhow::{Context, Result};
 use axum::Router;
-use holdfast_local::{Deployment, Probe, ports::Port, web};
+use holdfast_local::{Deployment, Probe, ports::Port, process::Process, wait::wait_for, web};
 use holdfast_proto::{identity::Role, pki};
-use holdfast_softhsm_tests::{Scene, add_to_configuration, rest::Rest};
-use serde_json::{Value, json};
+use holdfast_softhsm_tests::{Scene, add_to_configuration, expiries::before_expiry, rest::Rest};
+use serde_json::json;
 use tokio::net::TcpListener;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -97,36 +97,41 @@ async fn expired_certificates_are_reported_while_old_connections_still_work() ->
     let front = &scene.fronts()[0];
     let replica = &scene.replicas()[0];
     finds(&scene, "certificate", &[]).await?;
-    let expire = async |role, name: &str, configuration: &Path, health: String, status| {
-        let new = pki::issue(
-            &scene.folder().join("pki-authority"),
-            role,
-            name,
-            &scene.folder().join("short"),
-            Duration::from_secs(8),
-        )?;
+    let expire = async |role, name: &str, process: &Process, configuration: &Path, health: String, status| {
         let config: toml::Table = fs::read_to_string(configuration)?.parse()?;
-        for (key, file) in [("key", new.key), ("certificate", new.certificate)] {
-            fs::rename(file, config["tls"][key].as_str().unwrap())?;
-        }
+        // A program ignores a new certificate that has expired already.
+        let renew = async |lifetime| {
+            let [authority, out] = ["pki-authority", "short"].map(|folder| scene.folder().join(folder));
+            let new = pki::issue(&authority, role, name, &out, lifetime)?;
+            for (key, file) in [("key", new.key), ("certificate", new.certificate)] {
+                fs::rename(file, config["tls"][key].as_str().unwrap())?;
+            }
+            let has_read = async || {
+                web::get(&health, "/readyz").await?;
+                let log = fs::read_to_string(process.log())?;
+                Ok(Probe::when(log.contains("the certificate was renewed"), (), || process.log_tail(3)))
+            };
+            wait_for(&format!("{name} to read its new certificate"), lifetime, has_read).await
+        };
+        before_expiry(renew).await?;
         let says_so = async || {
             let ready = web::get(&health, "/readyz").await?;
             Ok(Probe::when(ready.status == status && ready.body.contains("has expired"), (), || ready.body.clone()))
         };
         scene.wait_for(&format!("/readyz of {name} to say so"), PATIENCE, says_so).await
     };
-    let gateway_configuration = scene.folder().join("gateway-1.toml");
+
     tokio::try_join!(
-        expire(Role::Front, front.name(), front.configuration(), front.health(), 200),
-        expire(Role::Operator, "gateway", &gateway_configuration, gateway.health(), 200),
+        expire(Role::Front, front.name(), front.process(), front.configuration(), front.health(), 200),
+        expire(Role::Operator, "gateway", gateway.process(), gateway.configuration(), gateway.health(), 200),
     )?;
     finds(&scene, "certificate", &["outage", "outage"]).await?;
 
     scene.skip_last_ledger_check();
     let signer = scene.signer();
     tokio::try_join!(
-        expire(Role::Replica, replica.name(), replica.configuration(), replica.health(), 503),
-        expire(Role::Signer, signer.name(), signer.configuration(), signer.health(), 503),
+        expire(Role::Replica, replica.name(), replica.process(), replica.configuration(), replica.health(), 503),
+        expire(Role::Signer, signer.name(), signer.process(), signer.configuration(), signer.health(), 503),
     )?;
     Ok(())
 }
@@ -136,7 +141,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Waits until the findings of this check have exactly these severities.
 async fn finds(scene: &Scene, check: &str, severities: &[&str]) -> Result<()> {
     let is_found = async || {
-        let report: Value = serde_json::from_slice(&scene.cli(&["doctor"]).stdout)?;
+        let report = super::report(&scene.cli(&["doctor"]))?;
         let found = report["findings"].as_array().context("no findings")?.iter().filter(|it| it["check"] == check);
         let is_right = found.filter_map(|it| it["severity"].as_str()).eq(severities.iter().copied());
         Ok(Probe::when(is_right, (), || report["findings"].to_string()))
@@ -150,7 +155,7 @@ async fn drill_passes(scene: &Scene) -> Result<()> {
 }
 
 fn failed_steps(scene: &Scene) -> Result<String> {
-    let report: Value = serde_json::from_slice(&scene.cli(&["drill", "--keep-leader"]).stdout)?;
+    let report = super::report(&scene.cli(&["drill", "--keep-leader"]))?;
     let failed = report["steps"].as_array().context("no steps")?.iter().filter(|step| step["result"] == "failed");
     Ok(failed.filter_map(|step| step["detail"].as_str()).collect())
 }

@@ -215,10 +215,15 @@ impl<'a> Cloud<'a> {
         bitcoind.pay(&coins).await?;
         self.around.mine(1).await?;
         let peer = format!("{}@{}", alice.node_id(), alice.address());
-        let open = async || self.cli(&["channel", "open", &peer, "5000000sat"]).await.map(Probe::Ready);
-        self.around.wait_for("our coins", PROMPT, open).await?;
+        let has_coins = async || {
+            let balance = self.cli(&["balance"]).await?;
+            Ok(Probe::when(balance["onchain_confirmed_sat"].as_i64() > Some(0), (), || balance.to_string()))
+        };
+        self.around.wait_for("our coins", PROMPT, has_coins).await?;
+
+        self.cli(&["channel", "open", &peer, "5000000sat"]).await?;
+        self.around.bury_funding(alice, |_| true).await?;
         let usable = async || {
-            self.around.mine(1).await?;
             let listed = self.cli(&["channel", "list"]).await?;
             let is_usable = listed["channels"][0]["usable"] == true && alice.channels().iter().any(|one| one.is_usable);
             Ok(Probe::when(is_usable, (), || listed.to_string()))
@@ -232,7 +237,8 @@ impl<'a> Cloud<'a> {
         let payment = self.cli(&["pay", &invoice]).await?;
         ensure!(payment["status"] == "succeeded", "{payment}");
         let hash = PaymentHash(*invoice.parse::<Bolt11Invoice>().ok().context("an invoice")?.payment_hash().as_ref());
-        let once = async || Ok(Probe::when(alice.received_msat(hash) == [AMOUNT_MSAT], (), || "not once".into()));
-        self.around.wait_for("alice to have the payment", PROMPT, once).await
+        let received_msat = self.around.explain(alice.await_received_msat(hash, PROMPT).await)?;
+        ensure!(received_msat == [AMOUNT_MSAT], "alice has received {received_msat:?}");
+        Ok(())
     }
 }

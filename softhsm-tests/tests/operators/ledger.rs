@@ -2,13 +2,14 @@
 
 use holdfast_local::web;
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
-use holdfast_softhsm_tests::Scene;
+use holdfast_softhsm_tests::{Scene, onchain::outpoint};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ledger_notices_one_millisatoshi_and_opens_on_an_old_node() {
     let scene = Scene::with_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
-    let account = format!("channel:{}", scene.channel_with(bob).await.unwrap().channel_id);
+    let channel = scene.channel_with(bob).await.unwrap();
+    let account = format!("channel:{}", channel.channel_id);
 
     exports_a_period_with_labels(&scene).await;
 
@@ -61,7 +62,7 @@ async fn the_ledger_notices_one_millisatoshi_and_opens_on_an_old_node() {
     // A close ends the account, but does not hide that it pays out too little.
     scene.channels_usable(2).await.unwrap();
     scene.ok(&["channel", "close", account.trim_start_matches("channel:")]);
-    scene.unconfirmed_transaction("the close").await.unwrap();
+    scene.unconfirmed_spender("the close", outpoint(&channel.funding_outpoint).unwrap()).await.unwrap();
     let more = format!("SELECT holdfast.book('correction', 'outside', '{account}', 5000000, 'a test')");
     scene.postgres().administer(&more).await.unwrap();
     scene.mine(6).await.unwrap();

@@ -14,3 +14,18 @@ mod pages;
 mod python_client;
 mod standard;
 mod tutorial;
+
+use std::process::Output;
+
+use anyhow::{Result, anyhow};
+use holdfast_local::wait::unanswered;
+use serde_json::Value;
+
+/// Parses what `holdfast --json doctor` or `drill` has printed. They print nothing while no replica answers.
+fn report(output: &Output) -> Result<Value> {
+    const TRY_AGAIN: [i32; 2] = [69, 75];
+    serde_json::from_slice(&output.stdout).map_err(|_| {
+        let error = anyhow!("no report: {output:?}");
+        if output.status.code().is_some_and(|code| TRY_AGAIN.contains(&code)) { unanswered(error) } else { error }
+    })
+}

@@ -17,8 +17,7 @@ async fn p9_the_node_announces_what_it_forwards_and_held_withdrawals_take_no_roo
     let (alice, bob) = (scene.alice(), scene.bob());
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     scene.ok(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "3000000sat", "--announce"]);
-    scene.unconfirmed_transaction("the funding").await?;
-    scene.mine(6).await?;
+    scene.bury_funding(alice, |_| true).await?;
     scene.channels_usable(1).await?;
 
     let peer = format!("{}@{}", bob.node_id(), bob.address());

@@ -83,10 +83,10 @@ pub(super) async fn with_peers(count: usize) -> Result<Scene> {
         scene.connect_to(peer.node_id(), peer.address()).await?;
         peer.open_channel(node_id, &address, 500_000, false).await?;
         let funded = async || {
-            let waiting = holdfast_softhsm_tests::onchain::mempool(scene.bitcoind()).await?.len();
-            Ok(Probe::when(waiting > number % 20, (), || format!("{waiting} transactions")))
+            let funding = peer.channels().first().and_then(|channel| channel.funding_txo);
+            Ok(Probe::some(funding, || format!("{:?}", peer.events().last())))
         };
-        scene.wait_for("a funding transaction", PROMPT, funded).await?;
+        scene.unconfirmed(scene.wait_for("a funding transaction", PROMPT, funded).await?.txid).await?;
         // LDK takes only so many peers with unconfirmed channels.
         if number % 20 == 19 {
             scene.mine(1).await?;

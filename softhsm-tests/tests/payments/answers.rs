@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use holdfast_local::{Outcome, Probe};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, expiries::before_expiry};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 
@@ -82,11 +82,19 @@ async fn our_own_invoice_is_settled_once_on_request(scene: &Scene) {
 /// Two payments wait for the database, through a takeover. One invoice expires meanwhile.
 async fn a_payment_that_is_delayed_past_the_expiry_is_returned(scene: &Scene) {
     let (lasting, lasting_hash) = create(scene, &[]);
-    let (brief, brief_hash) = create(scene, &["--expiry", "5s"]);
-    let expired_at = SystemTime::now() + Duration::from_secs(5);
     let database = scene.postgres().client().await.unwrap();
-    database.batch_execute("BEGIN; LOCK holdfast.payments").await.unwrap();
-    let late = scene.alice().pay(&brief).await.unwrap();
+    // Alice pays no expired invoice.
+    let send = async |lifetime: Duration| {
+        let (brief, hash) = create(scene, &["--expiry", &format!("{}s", lifetime.as_secs())]);
+        let expired_at = SystemTime::now() + lifetime;
+        database.batch_execute("BEGIN; LOCK holdfast.payments").await?;
+        let sent = scene.alice().pay(&brief).await;
+        if sent.is_err() {
+            database.batch_execute("COMMIT").await?;
+        }
+        Ok((sent?, hash, expired_at))
+    };
+    let (late, brief_hash, expired_at) = before_expiry(send).await.unwrap();
     let in_time = scene.bob().pay(&lasting).await.unwrap();
     let both_wait = async || {
         let sql = "SELECT count(*) FROM holdfast.kv WHERE primary_namespace = 'arrivals'";

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use bitcoin::Amount;
 use holdfast_local::{Client, Counterparty, Probe, wait::wait_for};
 use holdfast_proto::{
@@ -186,6 +186,7 @@ async fn p5_payments_respect_their_fee_limit_use_several_parts_and_are_made_once
         let expected = usize::from(end.status() == PaymentStatus::Succeeded);
         let counted = async || {
             let count = arrived(alice, round);
+            ensure!(count <= expected, "it has arrived {count} times: {end:?}");
             Ok(Probe::when(count == expected, (), || format!("arrived {count} times, {end:?}")))
         };
         scene.wait_for("the payment at alice, once", PROMPT, counted).await.unwrap();

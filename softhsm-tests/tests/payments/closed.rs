@@ -32,8 +32,9 @@ async fn the_books_show_what_a_closed_channel_still_brings_in() {
     for at in [0, 3] {
         forwarded.insert(at, scene.hold(alice, bob, 300).await.unwrap());
     }
-    scene.force_close(&scene.channel_with(alice).await.unwrap()).await.unwrap();
-    scene.unconfirmed_transaction("our commitment").await.unwrap();
+    let channel = scene.channel_with(alice).await.unwrap();
+    scene.force_close(&channel).await.unwrap();
+    scene.unconfirmed_spender("a commitment", outpoint(&channel.funding_outpoint).unwrap()).await.unwrap();
     scene.mine(1).await.unwrap();
 
     let refusal = scene.fails(&["invoice", "settle", &held[0]]);

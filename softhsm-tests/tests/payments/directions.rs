@@ -1,7 +1,5 @@
 //! Payments that we send, receive and forward.
 
-use std::time::Duration;
-
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_local::Outcome;
 use holdfast_proto::node::v1;
@@ -14,8 +12,8 @@ async fn p5_sent_received_and_forwarded_payments_settle_once_on_both_sides() {
     let info = scene.info().await.unwrap();
     assert_eq!((info.usable_channel_count, info.network()), (2, v1::Network::Regtest));
 
-    let stream = scene.stream().await.unwrap();
-    tokio::time::sleep(Duration::from_secs(5)).await;
+    let mut stream = scene.stream().await.unwrap();
+    stream.each_lane_pays(&scene, 5).await.unwrap();
     let (sent, summary) = stream.finish(&scene).await.unwrap();
     let failed: Vec<_> = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. })).collect();
     assert!(failed.is_empty(), "no payment may fail: {failed:?}");

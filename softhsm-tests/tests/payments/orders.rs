@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, bail};
 use bitcoin::{
     Amount,
     hashes::{Hash, sha256},
@@ -86,12 +86,13 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
         let gets_nothing = async || {
             let payment = Payment { payment_hash: hash.clone(), amount_msat: LARGE_MSAT };
             let what = approve_request::What::Payment(payment);
-            Ok(match thief.approve(scene.signer(), order.clone(), what).await {
-                Err(Error::Refused { rule, .. }) if rule == "payment-covered" => Probe::Ready(()),
-                other => Probe::Waiting(format!("{other:?}")),
-            })
+            match thief.approve(scene.signer(), order.clone(), what).await {
+                Err(Error::Refused { rule, .. }) if rule == "payment-covered" => Ok(Probe::Ready(())),
+                Err(error) => Err(error.into()),
+                Ok(()) => bail!("the signer has approved the order again"),
+            }
         };
-        scene.wait_for("the order to be used up", PROMPT, gets_nothing).await.unwrap();
+        scene.wait_for("the signer's refusal", PROMPT, gets_nothing).await.unwrap();
     }
     assert!(alice.closed().is_empty());
 

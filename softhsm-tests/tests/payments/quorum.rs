@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use bitcoin::{
-    Address, Amount, Network, ScriptBuf,
+    Address, Amount, Network, OutPoint, ScriptBuf, Transaction,
     bip32::{Xpriv, Xpub},
     secp256k1::Secp256k1,
 };
@@ -21,6 +21,7 @@ use holdfast_proto::{
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     cli::answer,
+    onchain::{mempool, outpoint},
     rest::{Rest, text},
 };
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
@@ -49,7 +50,8 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     let mut expiring = shop.open("POST /v2/router/send", request).await?;
     let unanswered = waiting(&scene, 190_000).await?;
 
-    let addresses = [alice.new_address().await?.to_string(), alice.new_address().await?.to_string()];
+    let payees = [alice.new_address().await?, alice.new_address().await?];
+    let addresses = payees.each_ref().map(Address::to_string);
     let [first, second] = addresses.each_ref().map(|address| format!("{address}=2000000sat"));
     let key = abandon(&scene, &["wallet", "send-many", &first, &second])?;
     let order = waiting(&scene, 4_000_000).await?;
@@ -74,6 +76,8 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     withdraw("a", 300_000, "WITHDRAWAL_STATE_WAITING").await;
 
     scene.take_over().await?;
+    // An approved payment has only five seconds to find its route.
+    scene.channels_usable(1).await?;
     assert_eq!(waiting(&scene, 4_000_000).await?["approved_by"], json!(["ann"]));
     withdraw("a", 1_000, "was used for another request").await;
     // Budgets begin anew at midnight.
@@ -96,7 +100,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     )?;
     vote("ben", "approve", &payment)?;
     vote("ben", "reject", &waiting(&scene, 160_000).await?)?;
-    let txid = scene.unconfirmed_transaction("the withdrawal").await?.compute_txid();
+    let txid = scene.unconfirmed_payment(&payees[0]).await?.compute_txid();
     let sent = scene.ok(&["wallet", "send-many", &first, &second, "--idempotency-key", &key]);
     assert_eq!(sent["amount_sat"], 4_000_000);
     assert_eq!(sent["txid"], txid.to_string());
@@ -114,20 +118,20 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     event(&scene, EventKind::OrderEnded, &order).await?;
     unlisted(&scene, &unanswered).await?;
 
-    scene.mine(1).await?;
+    scene.confirm(&[txid]).await?;
     scene.ok(&["signer", "pause"]);
     approve(&scene, 350_000).await?;
     withdraw("c", 350_000, "WITHDRAWAL_STATE_WAITING").await;
     assert!(scene.fails(&["signer", "resume"]).contains("holdfast order approve"));
     approve(&scene, 0).await?;
-    let txid = scene.unconfirmed_transaction("the withdrawal after the pause").await?.compute_txid();
+    let txid = scene.unconfirmed_payment(&payees[0]).await?.compute_txid();
     withdraw("c", 350_000, &txid.to_string()).await;
     if day() == first_day {
         withdraw("d", 50_000, "token-budget").await;
     }
 
     // A client without idempotency keys repeats its call.
-    scene.mine(1).await?;
+    scene.confirm(&[txid]).await?;
     let batch = json!({ "address": addresses[0], "amount_sat": 30_000,
         "more_payouts": [{ "address": addresses[1], "amount_sat": 40_000 }] });
     let (_, refused) = shop.call("POST /holdfast/v1/wallet/transactions", batch.clone()).await?;
@@ -223,10 +227,9 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
     scene.bitcoind().process().thaw()?;
     approve(&scene, 3_000_000).await?;
     let txid = text(&withdrawal(&scene, &scoped("paid"), "sent").await?["txid"]).parse()?;
-    let is_sent = async || Ok(Probe::Ready(scene.bitcoind().unconfirmed(txid).await?));
-    let sent = scene.wait_for("the withdrawal in the mempool", PROMPT, is_sent).await?;
+    let sent = scene.unconfirmed(txid).await?;
     assert!(sent.output.iter().any(|output| output.value.to_sat() == 3_000_000), "{sent:?}");
-    scene.mine(1).await?;
+    scene.confirm(&[txid]).await?;
     approve(&scene, 4_000_000).await?;
     withdrawal(&scene, &scoped("too much"), "failed").await?;
 
@@ -279,9 +282,8 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
     let shop = Rest::with_role(&gateway, "spend", &[])?;
     let open = scene.begin(&["channel", "open", &format!("{}@{}", alice.node_id(), alice.address()), "2000000sat"])?;
     approve(&scene, 2_000_000).await?;
-    answer(open)?;
-    let funding = scene.unconfirmed_transaction("the funding").await?;
-    scene.mine(6).await?;
+    let funding = outpoint(text(&answer(open)?["funding_outpoint"]))?;
+    scene.bury_funding(alice, |_| true).await?;
     scene.channels_usable(1).await?;
 
     let payee = |index: u64| Address::p2wsh(&ScriptBuf::from_bytes(index.to_be_bytes().into()), Network::Regtest);
@@ -300,13 +302,13 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
     println!("another withdrawal takes {:?}", asked.elapsed());
     assert!(left() > 0, "it has waited for the batch");
     let is_sent = async || {
-        let other = scene.bitcoind().mempool().await?.into_iter().find(|txid| small["txid"] != txid.to_string());
-        Ok(other.map_or_else(|| Probe::Waiting(String::new()), Probe::Ready))
+        let pays = |tx: &Transaction| tx.output.iter().any(|output| output.script_pubkey == payee(0).script_pubkey());
+        Ok(Probe::some(mempool(scene.bitcoind()).await?.into_iter().find(pays), || "it is not in the mempool".into()))
     };
-    let batch = scene.bitcoind().unconfirmed(scene.wait_for("the batch", PROMPT * 8, is_sent).await?).await?;
+    let batch = scene.wait_for("the batch", PROMPT * 8, is_sent).await?;
     assert_eq!(batch.output.iter().filter(|output| output.value.to_sat() == 2_500).count(), 2000);
     println!("it is sent after {:?}", began.elapsed());
-    scene.mine(1).await?;
+    scene.confirm(&[batch.compute_txid(), text(&small["txid"]).parse()?]).await?;
 
     // A deposit arrives while "everything" waits.
     abandon(&scene, &["wallet", "send-all", &payee(0).to_string(), "--yes"])?;
@@ -314,10 +316,11 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
         scene.ok(&["order", "list"])["orders"][0]["items"][0]["amount_sat"].as_u64().context("no order waits")?;
     scene.fund_all(1, Amount::from_sat(3_000_000)).await?;
     approve(&scene, all_sat).await?;
-    let outputs = scene.unconfirmed_transaction("everything").await?.output;
-    let paid = outputs.iter().find(|output| output.script_pubkey == payee(0).script_pubkey()).context("not paid")?;
+    let everything = scene.unconfirmed_payment(&payee(0)).await?;
+    let paid =
+        everything.output.iter().find(|output| output.script_pubkey == payee(0).script_pubkey()).context("not paid")?;
     assert!((all_sat - 20_000..=all_sat).contains(&paid.value.to_sat()), "{paid:?} of {all_sat}sat");
-    scene.mine(1).await?;
+    scene.confirm(&[everything.compute_txid()]).await?;
 
     scene.ledger_is_equal().await?;
     // No replica runs during a rescue.
@@ -333,8 +336,7 @@ async fn a_treasury_opens_pays_two_thousand_payees_and_retires_under_a_policy() 
     assert!(refused.contains("allows more than the approval policy"), "{refused}");
     fs::write(signer.configuration(), honest)?;
     signer.run(&rescue[..6])?;
-    let vout = funding.output.iter().position(|output| output.script_pubkey.is_p2wsh()).context("no channel")?;
-    scene.unconfirmed_spender("the close", bitcoin::OutPoint::new(funding.compute_txid(), vout as u32)).await?;
+    scene.unconfirmed_spender("the close", funding).await?;
     Ok(())
 }
 
@@ -343,6 +345,7 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
     let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false)).await?;
     scene.fund_all(1, Amount::from_sat(5_000_000)).await?;
     let gateway = set_up(&scene).await?;
+    let coin = outpoint(&scene.utxos().await?[0].outpoint)?;
     let payee = scene.alice().new_address().await?;
     abandon(&scene, &["wallet", "send", &payee.to_string(), "3000000sat"])?;
     // From now on, the only coin holds a reserve.
@@ -356,25 +359,22 @@ async fn a_waiting_withdrawal_outlasts_a_revoked_leader_and_a_division_of_the_re
     scene.leader().await?;
 
     approve(&scene, 3_000_000).await?;
-    for (what, pays) in [("the division", false), ("the withdrawal", true)] {
-        let outputs = scene.unconfirmed_transaction(what).await?.output;
-        assert_eq!(outputs.iter().any(|output| output.script_pubkey == payee.script_pubkey()), pays, "{what}");
-        scene.mine(1).await?;
-    }
+    let division = scene.unconfirmed_spender("the division", coin).await?;
+    assert!(division.output.iter().all(|output| output.script_pubkey != payee.script_pubkey()), "{division:?}");
+    let paid = scene.unconfirmed_payment(&payee).await?;
+    scene.confirm(&[division.compute_txid(), paid.compute_txid()]).await?;
 
     // The second needs the change of the first, which bitcoind lacks, as when both are approved together.
     let shop = Rest::with_role(&gateway, "spend", &[])?;
     shop.ok(SEND, json!({ "address": payee.to_string(), "amount_sat": 5_000 })).await?;
-    let first = scene.unconfirmed_transaction("the first").await?.compute_txid();
+    let first = scene.unconfirmed_payment(&payee).await?.compute_txid();
     let key = abandon(&scene, &["wallet", "send", &payee.to_string(), "1000000sat"])?;
     scene.bitcoind().forget_mempool().await?;
     approve(&scene, 1_000_000).await?;
-    withdrawal(&scene, &key, "sent").await?;
-    let are_sent = async || Ok(Probe::when(scene.bitcoind().mempool().await?.len() == 2, (), String::new));
-    scene.wait_for("both withdrawals", PROMPT, are_sent).await?;
-    assert!(scene.bitcoind().mempool().await?.contains(&first));
-    scene.mine(1).await?;
-    Ok(())
+    let second = text(&withdrawal(&scene, &key, "sent").await?["txid"]).parse()?;
+    scene.bitcoind().has_unconfirmed(&[first, second]).await?;
+    assert_eq!(scene.bitcoind().mempool().await?.len(), 2);
+    scene.confirm(&[first, second]).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -389,9 +389,11 @@ async fn the_ceiling_spares_the_coins_of_a_waiting_withdrawal() -> Result<()> {
     signer.start().await?;
     set_up(&scene).await?;
     let key = abandon(&scene, &["wallet", "send", &scene.alice().new_address().await?.to_string(), "6000000sat"])?;
-    scene.fund_all(1, Amount::from_sat(50_000_000)).await?;
-    scene.unconfirmed_transaction("the excess").await?;
-    scene.mine(1).await?;
+    let ours = text(&scene.ok(&["address"])["address"]).parse::<Address<_>>()?.assume_checked();
+    let deposit = scene.bitcoind().pay(&[(ours, Amount::from_sat(50_000_000))]).await?;
+    scene.confirm(&[deposit]).await?;
+    let excess = scene.unconfirmed_spender("the excess", OutPoint::new(deposit, 0)).await?;
+    scene.confirm(&[excess.compute_txid()]).await?;
     let kept_sat = scene.balance().await?.onchain_confirmed_sat;
     assert!((14_900_000..15_000_000).contains(&kept_sat), "{kept_sat}");
     approve(&scene, 6_000_000).await?;

@@ -3,7 +3,7 @@
 use std::fs;
 
 use bitcoin::Amount;
-use holdfast_local::Probe;
+use holdfast_local::{Probe, wait::unanswered};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning::{blinded_path::IntroductionNode, offers::offer::Offer};
 use tokio::task::block_in_place;
@@ -26,8 +26,7 @@ async fn the_whole_balance_can_be_sent_and_an_offer_is_paid_from_two_hops_away()
 
     // Private, so that bob's reply path begins at alice, and we need no gossip about him.
     bob.open_channel(alice.node_id(), &alice.address(), 2_000_000, false).await.unwrap();
-    scene.unconfirmed_transaction("bob's funding").await.unwrap();
-    scene.mine(6).await.unwrap();
+    scene.bury_funding(bob, |_| true).await.unwrap();
     let knows_ours = async || {
         let graph = bob.node().network_graph();
         let channels = graph.list_channels().into_iter().filter_map(|id| graph.channel(id));
@@ -35,7 +34,7 @@ async fn the_whole_balance_can_be_sent_and_an_offer_is_paid_from_two_hops_away()
         if known == 0 {
             // Gossip arrives faster on a new connection.
             block_in_place(|| bob.node().disconnect(alice.node_id()))?;
-            bob.connect(alice.node_id(), &alice.address()).await?;
+            bob.connect(alice.node_id(), &alice.address()).await.map_err(unanswered)?;
         }
         let usable = bob.channels().iter().any(|channel| channel.is_usable);
         Ok(Probe::when(known == 1 && usable, (), || format!("bob knows {known} channels")))

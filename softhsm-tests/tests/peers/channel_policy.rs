@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use bitcoin::{Address, Amount};
+use bitcoin::{Address, Amount, Txid};
 use holdfast_local::{Counterparty, Deployment, Probe};
 use holdfast_proto::node::v1::ChannelState;
 use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration, onchain::outpoint};
@@ -53,18 +53,15 @@ async fn peers_open_only_channels_that_the_policy_allows_and_learn_why() {
     };
     scene.wait_for("the trusted peer's channel to be usable", PROMPT, usable).await.unwrap();
     scene.receive(alice, 20_000_000).await.unwrap();
+    let fundings = [funding(&scene, alice).await, funding(&scene, bob).await];
     let with_bob = scene.channel_with(bob).await.unwrap();
     assert_eq!(with_bob.state(), ChannelState::Pending, "bob is not trusted, so his channel needs confirmations");
     assert_eq!(scene.bitcoind().height().await.unwrap(), height, "alice must be able to pay without a new block");
 
     open(alice, 400_000).await;
     told(alice, "no more channels are accepted").await;
-    let funded = async || {
-        let waiting = scene.bitcoind().mempool().await?.len();
-        Ok(Probe::when(waiting >= 2, (), || format!("{waiting} in the mempool")))
-    };
-    scene.wait_for("both funding transactions", PROMPT, funded).await.unwrap();
-    scene.mine(6).await.unwrap();
+    scene.confirm(&fundings).await.unwrap();
+    scene.mine(5).await.unwrap();
     scene.channels_usable(2).await.unwrap();
 
     // The log has one line for each refusal, with more details than the peer gets. ldk-node tries again without
@@ -93,7 +90,7 @@ async fn p4_an_operator_closes_only_to_addresses_that_the_signer_allows() {
 
     let peer = format!("{}@{}", alice.node_id(), alice.address());
     scene.ok(&["channel", "open", &peer, "1000000sat", "--push", "50000sat", "--fee-rate", "7.5"]);
-    let funding = scene.unconfirmed_transaction("the funding transaction").await.unwrap();
+    let funding = scene.unconfirmed(funding(&scene, alice).await).await.unwrap();
     let fee = COIN.to_sat() - funding.output.iter().map(|output| output.value.to_sat()).sum::<u64>();
     let weight = funding.weight().to_wu();
     assert!(2 * 4 * fee >= 15 * weight && 4 * fee < 8 * weight, "{fee}sat for {weight} WU");
@@ -151,6 +148,17 @@ async fn p4_an_operator_closes_only_to_addresses_that_the_signer_allows() {
 
 async fn stage(counterparties: &[&str]) -> Scene {
     Scene::start(Deployment::builder().replicas(1).counterparties(counterparties).durable(false)).await.unwrap()
+}
+
+/// Waits until our channel with this peer has a funding transaction.
+async fn funding(scene: &Scene, peer: &Counterparty) -> Txid {
+    let is_funded = async || {
+        let channels = scene.channels().await?;
+        let mut theirs = channels.iter().filter(|channel| channel.counterparty == peer.node_id().to_string());
+        let funding = theirs.find_map(|channel| outpoint(&channel.funding_outpoint).ok());
+        Ok(Probe::some(funding, || format!("{channels:?}")))
+    };
+    scene.wait_for("a channel's funding", PROMPT, is_funded).await.unwrap().txid
 }
 
 fn treasury() -> Address {

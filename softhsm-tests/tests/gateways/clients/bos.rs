@@ -31,8 +31,11 @@ async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
     let run = async |arguments: &[&str], payments: usize| {
         let are_back = async || Ok(Probe::when(scene.channels().await?.iter().all(|it| it.usable), (), String::new));
         scene.wait_for("our peers", 3 * PROMPT, are_back).await?;
-        let has_route =
-            async || rest.get(&format!("/v1/graph/routes/{}/500000", bob.node_id())).await.map(Probe::Ready);
+        let has_route = async || {
+            let (status, answer) =
+                rest.call(&format!("GET /v1/graph/routes/{}/500000", bob.node_id()), json!(null)).await?;
+            Ok(Probe::when(status == 200, (), || answer.to_string()))
+        };
         scene.wait_for("gossip of the channel from alice to bob", 3 * PROMPT, has_route).await?;
         let (mut command, enough) = (Command::new("timeout"), scene.payments().await?.len() + payments);
         command.args(["180", "node", &program]).args(arguments).args(["--node", "holdfast", "--no-color"]);
@@ -53,7 +56,10 @@ async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
     for round in 0..super::kills()?.max(1) {
         let invoice = bob.invoice(3_000_000, "through alice").await?;
         let said = run(&["pay", &invoice, "--out", &from], 1 + round % 2).await?;
-        assert_eq!((said.contains("preimage"), bob.received_msat(hash(&invoice))), (true, vec![3_000_000]));
+        assert_eq!(
+            (said.contains("preimage"), bob.await_received_msat(hash(&invoice), PROMPT).await?),
+            (true, vec![3_000_000])
+        );
     }
 
     // The replica knows the preimage, so a rebalance borrows from the allowance.

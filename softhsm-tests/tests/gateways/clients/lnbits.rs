@@ -7,6 +7,7 @@ use holdfast_local::{
     Gateway, Probe,
     ports::Port,
     process::{Launch, Process},
+    wait::unanswered,
 };
 use holdfast_softhsm_tests::{
     Scene,
@@ -61,7 +62,7 @@ impl Lnbits {
             Launch::new("env", ["--chdir", &home, &server, "lnbits.__main__:app", "--port", &number.to_string()]);
         let (process, rest) = (Process::new(name, launch, scene.logs()), Rest::unpooled(&port.address().to_string())?);
         process.start()?;
-        let answers = async || rest.get("/api/v1/health").await.map(|_| Probe::Ready(()));
+        let answers = async || rest.get("/api/v1/health").await.map(|_| Probe::Ready(())).map_err(unanswered);
         process.ready(Duration::from_secs(120), answers).await?;
         let wallet = rest.ok("POST /api/v1/account", json!({ "name": "shop" })).await?;
         let wallet = rest.with_header("x-api-key", text(&wallet["adminkey"]).into());

@@ -159,7 +159,9 @@ async fn arrives(scene: &Scene, invoice: &str, status: PaymentStatus) -> Result<
     let has_arrived = async || {
         let outcomes = bob.outcomes(hash);
         if outcomes.len() >= attempts && !outcomes.iter().any(Outcome::is_success) {
-            bob.pay(invoice).await?;
+            if let Err(refusal) = bob.pay(invoice).await {
+                return Ok(Probe::Waiting(format!("{refusal:#}")));
+            }
             attempts = outcomes.len() + 1;
         }
         let request = v1::GetPaymentRequest { payment_id: hex::encode(hash.0), ..Default::default() };

@@ -11,6 +11,7 @@ use holdfast_local::{
     Probe,
     ports::Port,
     process::{Launch, Process},
+    wait::unanswered,
 };
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -46,7 +47,8 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
     let (process, rest) =
         (Process::new("nutshell", launch, scene.logs()), Rest::unpooled(&port.address().to_string())?);
     process.start()?;
-    process.ready(Duration::from_secs(120), async || rest.get("/v1/info").await.map(|_| Probe::Ready(()))).await?;
+    let answers = async || rest.get("/v1/info").await.map(|_| Probe::Ready(())).map_err(unanswered);
+    process.ready(Duration::from_secs(120), answers).await?;
     let mint = Mint { scene: &scene, rest };
     let mut coins = mint.buy(kills.max(1) + 1).await?;
     let shared = coins.remove(0);
@@ -70,7 +72,11 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
             scene.take_over().await
         })?;
         scene.in_flight(0).await?;
-        assert_eq!((is_spent, alice.received_msat(hash(&invoice))), (true, vec![500_000]), "melt {number}");
+        assert_eq!(
+            (is_spent, alice.await_received_msat(hash(&invoice), PROMPT).await?),
+            (true, vec![500_000]),
+            "melt {number}"
+        );
     }
 
     // The mint pays a part of an invoice that is beyond its token's limit. Another payer adds the rest after a takeover.
@@ -82,7 +88,7 @@ async fn nutshell_neither_loses_nor_freezes_a_coin() -> Result<()> {
         other.ok(routes::SEND, routes::part(&other, &[alice], &invoice, 1_400_000).await?).await
     })?;
     scene.in_flight(0).await?;
-    assert_eq!((is_spent, alice.received_msat(hash(&invoice))), (true, vec![2_000_000]), "{rest}");
+    assert_eq!((is_spent, alice.await_received_msat(hash(&invoice), PROMPT).await?), (true, vec![2_000_000]), "{rest}");
     Ok(())
 }
 
@@ -102,7 +108,11 @@ impl Mint<'_> {
         let outputs: Vec<_> =
             secrets.iter().map(|it| json!({ "id": id, "amount": COIN_SAT, "B_": point(it) })).collect();
         let request = json!({ "quote": quote["quote"], "outputs": outputs });
-        let sign = async || self.rest.ok("POST /v1/mint/bolt11", request.clone()).await.map(Probe::Ready);
+        // It refuses until it has heard of the payment.
+        let sign = async || {
+            let (status, answer) = self.rest.call("POST /v1/mint/bolt11", request.clone()).await?;
+            Ok(Probe::when(status == 200, answer.clone(), || answer.to_string()))
+        };
         let signed = self.scene.wait_for("the mint to sign", PROMPT, sign).await?;
         let pairs = secrets.iter().zip(signed["signatures"].as_array().context("no signatures")?);
         Ok(pairs.map(|(secret, it)| json!({ "id": id, "amount": COIN_SAT, "secret": secret, "C": it["C_"] })).collect())
@@ -120,9 +130,10 @@ impl Mint<'_> {
         let answer =
             self.rest.call("POST /v1/melt/bolt11", json!({ "quote": quote["quote"], "inputs": [coin] })).await?;
         let has_ended = async || {
-            // Makes the mint track the payment.
-            self.rest.get(&format!("/v1/melt/quote/bolt11/{}", text(&quote["quote"]))).await?;
-            let states = self.rest.ok("POST /v1/checkstate", json!({ "Ys": [point(text(&coin["secret"]))] })).await?;
+            // Makes the mint track the payment. Both calls fail while its gateway is down.
+            self.rest.get(&format!("/v1/melt/quote/bolt11/{}", text(&quote["quote"]))).await.map_err(unanswered)?;
+            let coins = json!({ "Ys": [point(text(&coin["secret"]))] });
+            let states = self.rest.ok("POST /v1/checkstate", coins).await.map_err(unanswered)?;
             let state = text(&states["states"][0]["state"]);
             Ok(Probe::when(state != "PENDING", state == "SPENT", || format!("pending after {answer:?}")))
         };

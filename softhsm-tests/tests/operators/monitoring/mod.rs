@@ -23,7 +23,7 @@ async fn monitoring_matches_the_documentation() {
     send_traces_to(&scene, &collector.endpoint).await.unwrap();
 
     let gateway = start_gateway(&scene).await.unwrap();
-    let prometheus = scene.explain(prometheus::Prometheus::start(&scene, &gateway)).unwrap();
+    let prometheus = scene.explain(prometheus::Prometheus::start(&scene, &gateway).await).unwrap();
 
     let alice = scene.alice();
     scene.pay(&alice.invoice(1_500_000, "seen from outside").await.unwrap()).await.unwrap();
@@ -56,7 +56,9 @@ async fn start_gateway(scene: &Scene) -> Result<Gateway> {
     let rest = Rest::with_role(&gateway, "invoice", &[])?;
     let has_tried = async || {
         rest.ok("POST /v1/invoices", serde_json::json!({})).await?;
-        gateway.metric("webhook_deliveries_total").await.map(|_| Probe::Ready(()))
+        let deliveries =
+            web::metric(&get(&gateway.health(), "/metrics").await?, "holdfast_gateway_webhook_deliveries_total");
+        Ok(Probe::when(deliveries.is_some(), (), || "it has counted none".into()))
     };
     scene.wait_for("an attempt at the webhook", PROMPT, has_tried).await?;
     Ok(gateway)

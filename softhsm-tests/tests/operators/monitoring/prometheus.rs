@@ -12,6 +12,7 @@ use holdfast_local::{
     Gateway, Probe,
     ports::Port,
     process::{Launch, Process},
+    web,
 };
 use holdfast_softhsm_tests::Scene;
 
@@ -32,7 +33,7 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    pub fn start(scene: &Scene, gateway: &Gateway) -> Result<Self> {
+    pub async fn start(scene: &Scene, gateway: &Gateway) -> Result<Self> {
         let port = Port::lease()?;
         let home = scene.folder().join("prometheus");
         fs::create_dir_all(&home)?;
@@ -59,6 +60,11 @@ impl Prometheus {
         ];
         let process = Process::new("prometheus", Launch::new("prometheus", arguments), scene.logs());
         process.start()?;
+        let is_ready = async || {
+            let status = web::get(&port.address().to_string(), "/-/ready").await?.status;
+            Ok(Probe::when(status == 200, (), || status.to_string()))
+        };
+        process.ready(DATA, is_ready).await?;
         Ok(Self { _process: process, url: format!("http://{}", port.address()), _port: port })
     }
 
