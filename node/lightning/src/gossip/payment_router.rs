@@ -21,7 +21,11 @@ use lightning::{
         IntroductionNode, NodeIdLookUp,
         payment::{BlindedPaymentPath, ReceiveTlvs},
     },
-    ln::{channel_state::ChannelDetails, channelmanager::PaymentId, msgs::UpdateFailHTLC},
+    ln::{
+        channel_state::ChannelDetails,
+        channelmanager::{MIN_FINAL_CLTV_EXPIRY_DELTA, PaymentId},
+        msgs::UpdateFailHTLC,
+    },
     routing::{
         router::{DefaultRouter, InFlightHtlcs, Path, Payee, Route, RouteHop, RouteParameters, Router},
         scoring::FixedPenaltyScorer,
@@ -34,7 +38,7 @@ use lightning::{
     util::ser::{Readable, Writeable},
 };
 
-use super::setbacks::Setbacks;
+use super::{routes::ASKED_CLTV_DELTA, setbacks::Setbacks};
 use crate::{
     channels::{
         close_limits::CloseLimits,
@@ -285,10 +289,16 @@ impl Router for PaymentRouter {
         let ldk = DefaultRouter::new(self.graph.clone(), Arc::new(TracingLogger), self.keys.clone(), &no_scores, ());
         let through = |hops| ldk.create_blinded_payment_paths(recipient, hops, tlvs.clone(), amount_msat, secp);
         // LDK takes an unannounced peer only if it is the only one, which a stranger's channel would end.
-        through(first_hops.clone()).or_else(|()| {
+        let mut paths = through(first_hops.clone()).or_else(|()| {
             let alone = first_hops.into_iter().filter_map(|hop| through(vec![hop]).ok());
             Some(alone.flatten().take(3).collect::<Vec<_>>()).filter(|paths| !paths.is_empty()).ok_or(())
-        })
+        })?;
+        for info in paths.iter_mut().map(|path| &mut path.payinfo) {
+            // LDK has asked for its minimum. The hops' encrypted data does not depend on that.
+            info.cltv_expiry_delta =
+                info.cltv_expiry_delta.saturating_add(ASKED_CLTV_DELTA - MIN_FINAL_CLTV_EXPIRY_DELTA);
+        }
+        Ok(paths)
     }
 }
 

@@ -18,6 +18,13 @@ use crate::{
 /// BOLT 11's default `min_final_cltv_expiry_delta` is 18. The rest is room for blocks that are found while the payment
 /// travels.
 pub const FINAL_CLTV_DELTA: u32 = 42;
+
+/// How many blocks our invoices and offers ask a payer to leave us, unless an operator names a number.
+///
+/// If a peer goes offline just after we claim its payment, LDK force-closes the channel 36 blocks before the HTLC expires.
+/// So this gives the peer 108 blocks to come back. We still accept LDK's minimum, because programs that build their own
+/// routes may not read the invoice.
+pub const ASKED_CLTV_DELTA: u16 = 144;
 /// The longest route that fits into an onion, by LDK's count.
 const MOST_HOPS: u32 = 19;
 

@@ -13,6 +13,7 @@ mod events;
 mod failed_forwards;
 mod fee_rates;
 mod fees;
+mod final_expiry;
 mod imitations;
 mod links;
 mod losses;

@@ -27,6 +27,7 @@ use crate::{
     },
     clock::since_epoch,
     commit::queue::CommitLock,
+    gossip::routes::ASKED_CLTV_DELTA,
     payments::{bolt11::Draft, expiry::Expired, records::invoice_message},
 };
 
@@ -135,7 +136,7 @@ impl Receiving {
                 description_hash,
                 created: since_epoch(),
                 expiry: Duration::from_secs(expiry.into()),
-                final_cltv_delta: delta.map_or(MIN_FINAL_CLTV_EXPIRY_DELTA, |delta| delta + BLOCKS_ON_THE_WAY),
+                final_cltv_delta: delta.map_or(ASKED_CLTV_DELTA, |delta| delta + BLOCKS_ON_THE_WAY),
                 metadata: metadata.clone(),
                 hints,
             })
