@@ -7,9 +7,11 @@ mod http;
 mod message;
 mod method;
 mod rpc;
+mod verdict;
 
 pub use blocking::Blocking;
 pub use endpoint::{BitcoindAuth, BitcoindUrl, Endpoint};
 pub use message::{Failure, NOT_FOUND, printable};
 pub use method::Method;
 pub use rpc::Rpc;
+pub use verdict::Verdict;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bitcoin::{Amount, FeeRate, OutPoint, Transaction, Txid, consensus::encode::serialize_hex};
-use holdfast_bitcoind::Method;
+use holdfast_bitcoind::{Method, Verdict};
 use holdfast_proto::error::Error;
 use serde_json::{Value, json};
 
@@ -104,20 +104,27 @@ impl Bitcoind {
         Ok(Some(best))
     }
 
+    /// Fails if bitcoind gives no verdict on the transaction.
     pub fn send(&self, transaction: &Transaction) -> Result<Sent, Error> {
-        match self.ask(Method::SendRawTransaction, json!([serialize_hex(transaction), ANY_RATE]), PATIENCE)? {
-            // RPC_VERIFY_ALREADY_IN_UTXO_SET: it is in a block.
-            Err(Refusal { code: -27, .. }) => Ok(Sent::Accepted),
-            Ok(_) => {
-                // With `privatebroadcast`, it only waits for Tor, and nothing could spend or replace it. Packages do not.
-                if self.ask(ENTRY, json!([transaction.compute_txid().to_string()]), PATIENCE)?.is_err() {
-                    // It may be in a block by now.
-                    let _ =
-                        self.ask(Method::SubmitPackage, json!([[serialize_hex(transaction)], ANY_RATE]), PATIENCE)?;
-                }
-                Ok(Sent::Accepted)
+        const METHOD: Method = Method::SendRawTransaction;
+        let raw = serialize_hex(transaction);
+        // A package takes another way into the mempool.
+        let send_as_package = || self.ask(Method::SubmitPackage, json!([[raw], ANY_RATE]), PATIENCE);
+        let Err(refusal) = self.ask(METHOD, json!([raw, ANY_RATE]), PATIENCE)? else {
+            // With `privatebroadcast`, it only waits for Tor, and nothing could spend or replace it.
+            if self.ask(ENTRY, json!([transaction.compute_txid().to_string()]), PATIENCE)?.is_err() {
+                // It may be in a block by now.
+                let _ = send_as_package()?;
             }
-            Err(Refusal { message, .. }) => Ok(Sent::Rejected(message)),
+            return Ok(Sent::Accepted);
+        };
+        let verdict = match Verdict::of_error(refusal.code, &refusal.message) {
+            None => send_as_package()?.ok().as_ref().and_then(Verdict::of_package),
+            verdict => verdict,
+        };
+        match verdict.ok_or_else(|| self.refuses(METHOD, &refusal))? {
+            Verdict::Accepted => Ok(Sent::Accepted),
+            Verdict::Rejected(why) => Ok(Sent::Rejected(why)),
         }
     }
 

@@ -10,3 +10,4 @@ mod losses;
 mod mempool;
 mod network;
 mod proxy;
+mod verdicts;

@@ -3,7 +3,7 @@
 use std::{io, sync::Arc, time::Instant};
 
 use bitcoin::{Transaction, consensus::encode::serialize_hex};
-use holdfast_bitcoind::{Failure, Method, NOT_FOUND, Rpc};
+use holdfast_bitcoind::{Failure, Method, NOT_FOUND, Rpc, Verdict};
 use serde_json::{Value, json};
 use tokio::{sync::mpsc, time::timeout};
 
@@ -37,8 +37,6 @@ pub struct Job {
 const ANY_FEE_RATE: u8 = 0;
 /// RPC_MISC_ERROR, which a call with too many arguments gets.
 const USAGE: i64 = -1;
-/// RPC_VERIFY_ALREADY_IN_UTXO_SET
-const CONFIRMED: i64 = -27;
 
 impl Fleet {
     /// Returns a verdict for each transaction. One acceptance is enough. After an error, a bitcoind may have them or not.
@@ -104,21 +102,28 @@ async fn submit(rpc: &Rpc, package: &[Transaction]) -> Result<Vec<Sent>, Failure
     // A package is often refused only because its parent is confirmed already.
     let mut verdicts = Vec::with_capacity(raw.len());
     for (raw, transaction) in raw.into_iter().zip(package) {
-        verdicts.push(match rpc.call::<Value>(Method::SendRawTransaction, &[json!(raw), json!(ANY_FEE_RATE)]).await {
-            Ok(_) => {
-                put_into_mempool(rpc, transaction, raw).await?;
-                Sent::Accepted
-            }
-            Err(Failure::Refused { code: CONFIRMED, .. }) => Sent::Accepted,
-            Err(Failure::Refused { code: NO_SUCH_METHOD, .. }) => {
-                return Err(Failure::Forbidden(Method::SendRawTransaction));
-            }
-            Err(Failure::Refused { message, .. }) if message.contains("txn-already-in-mempool") => Sent::Accepted,
-            Err(Failure::Refused { message, .. }) => Sent::Rejected(message),
-            Err(failure) => return Err(failure),
+        verdicts.push(match send_alone(rpc, transaction, raw).await? {
+            Verdict::Accepted => Sent::Accepted,
+            Verdict::Rejected(why) => Sent::Rejected(why),
         });
     }
     Ok(verdicts)
+}
+
+async fn send_alone(rpc: &Rpc, transaction: &Transaction, raw: String) -> Result<Verdict, Failure> {
+    match rpc.call::<Value>(Method::SendRawTransaction, &[json!(raw), json!(ANY_FEE_RATE)]).await {
+        Ok(_) => put_into_mempool(rpc, transaction, raw).await.map(|()| Verdict::Accepted),
+        Err(Failure::Refused { code: NO_SUCH_METHOD, .. }) => Err(Failure::Forbidden(Method::SendRawTransaction)),
+        Err(Failure::Refused { code, message }) => {
+            if let Some(verdict) = Verdict::of_error(code, &message) {
+                return Ok(verdict);
+            }
+            // A package takes another way into the mempool.
+            let result = rpc.call::<Value>(Method::SubmitPackage, &[json!([raw]), json!(ANY_FEE_RATE)]).await;
+            result.ok().as_ref().and_then(Verdict::of_package).ok_or(Failure::Refused { code, message })
+        }
+        Err(failure) => Err(failure),
+    }
 }
 
 /// With `privatebroadcast`, an accepted transaction only waits for Tor, and no child can spend it. Packages do not wait.
