@@ -213,7 +213,7 @@ impl Market {
             // If it fell with lost estimates, the fees of our commitments would count as dust, and stop all payments.
             high_next: high(&reports.next, before.map_or(0, |before| before.high_next).max(sat_per_vb(20))),
             high_soon: high(&reports.soon, sat_per_vb(20)).max(with_margin(high_floor)),
-            high_usual: high(&reports.usual, sat_per_vb(4)),
+            high_usual: high(&reports.usual, sat_per_vb(4)).max(with_margin(high_floor)),
             low_slow: middle(&reports.slow).map_or(0, |(low, _)| low),
         }
     }
@@ -422,6 +422,12 @@ mod tests {
         let fees = estimates(&[&[(100, 300)], &[(1, 2)]]);
         let [ours, highest] = [AnchorChannelFee, MaximumFeeEstimate].map(fees);
         assert!(ours > sat_per_vb(100) && highest + 1 >= ours, "{ours} and {highest} sat/kw");
+    }
+
+    #[test]
+    fn a_penalty_stays_above_the_floor_whether_its_channel_had_htlcs_or_not() {
+        let rate = estimates(&[&[(40, 30)]]);
+        assert_eq!([UrgentOnChainSweep, OutputSpendingFee].map(rate), [sat_per_vb(50); 2]);
     }
 
     #[test]

@@ -363,6 +363,8 @@ impl FeeBumper {
 }
 
 /// LDK asks for the urgent rate exactly if a channel has HTLCs, and tells that in no other way.
+///
+/// Check this when you take a new LDK: versions after 0.2.9 may also ask for that rate after a breach.
 struct NoticesUrgency<'a> {
     fees: &'a FeeEstimates,
     is_urgent: Cell<bool>,
