@@ -117,15 +117,6 @@ impl Scene {
         Ok(tx)
     }
 
-    /// Waits for a transaction in the mempool, and returns it.
-    pub async fn unconfirmed_transaction(&self, what: &str) -> Result<Transaction> {
-        let newest = async || {
-            let newest = mempool(self.bitcoind()).await?.pop();
-            Ok(newest.map_or_else(|| Probe::Waiting("the mempool is empty".into()), Probe::Ready))
-        };
-        self.wait_for(what, PROMPT, newest).await
-    }
-
     /// Waits until the mempool has this transaction, and returns it.
     pub async fn unconfirmed(&self, txid: Txid) -> Result<Transaction> {
         self.explain(self.bitcoind().has_unconfirmed(&[txid]).await)?;
