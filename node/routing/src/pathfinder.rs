@@ -102,6 +102,7 @@ impl Pathfinder {
         let mut payment = self.payments.remove(&id).unwrap_or_default();
         let found = self.find(&mut payment, query, None, seed).map(|(route, _)| route);
         (payment.obstacle, payment.used_s) = (found.as_ref().err().copied(), query.now_s);
+        payment.lacks_room = query.hindrance == Some(Obstacle::Slots);
         payment.routes += u32::from(found.is_ok());
         self.payments.insert(id, payment);
         found
@@ -138,13 +139,9 @@ impl Pathfinder {
         self.payments.get(&id)?.obstacle
     }
 
-    /// A search sees no balance in a channel without a free slot. Call this if one of those has the money.
-    pub fn blame_slots(&mut self, id: PaymentId) {
-        if let Some(obstacle @ (Obstacle::NoChannel | Obstacle::Balance { .. })) =
-            self.payments.get_mut(&id).and_then(|payment| payment.obstacle.as_mut())
-        {
-            *obstacle = Obstacle::Slots;
-        }
+    /// Whether the payment's last search could have used another channel of ours, once that one's HTLCs have ended.
+    pub fn lacks_room(&self, id: PaymentId) -> bool {
+        self.payments.get(&id).is_some_and(|payment| payment.lacks_room)
     }
 
     /// Lets a payment go on without the probes that it has asked for.
@@ -261,6 +258,9 @@ impl Pathfinder {
             return Err(Obstacle::Liquidity);
         }
         let (mut first_hops, no_map, work) = (query.first_hops(), Map::default(), Cell::new(0));
+        if first_hops.is_empty() {
+            return Err(Obstacle::NoChannel);
+        }
         first_hops.retain(|it| it.get_outbound_payment_scid().is_some_and(|id| !payment.barred_first.contains(&id)));
         let direct = first_hops.iter().find(|it| {
             (it.next_outbound_htlc_minimum_msat..=it.next_outbound_htlc_limit_msat).contains(&amount_msat)
@@ -268,7 +268,8 @@ impl Pathfinder {
         });
         let view = match direct.filter(|_| wishes.is_none()) {
             Some(channel) => View::new(&no_map, query, &[channel]),
-            None if first_hops.is_empty() => return Err(Obstacle::NoChannel),
+            // Each has refused an HTLC in this round, although it is usable.
+            None if first_hops.is_empty() => return Err(Obstacle::Slots),
             None => {
                 if self.map.expires_within(Duration::ZERO) {
                     self.map = Arc::new(Map::of(query.graph));
@@ -307,6 +308,7 @@ impl Pathfinder {
                 Obstacle::FeeLimit { fee_msat } => {
                     Obstacle::FeeLimit { fee_msat: fee_msat + payment.parts().map(Path::fee_msat).sum::<u64>() }
                 }
+                balance @ Obstacle::Balance { .. } => query.hindrance.unwrap_or(balance),
                 obstacle => obstacle,
             });
         };

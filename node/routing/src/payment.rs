@@ -76,6 +76,9 @@ pub struct Payment {
     pub was_incomplete: bool,
     #[serde(skip)]
     pub obstacle: Option<Obstacle>,
+    /// Whether a channel had the money for its last search, but too many HTLCs in flight.
+    #[serde(skip)]
+    pub lacks_room: bool,
     #[serde(skip)]
     pub used_s: u64,
     #[serde(skip)]

@@ -14,7 +14,7 @@ use lightning::{
 use secp256k1::PublicKey;
 
 use crate::{
-    FastMap,
+    FastMap, Obstacle,
     map::{Edge, Kind, Link, Map, Policy, tag},
 };
 
@@ -27,8 +27,10 @@ pub struct Query<'a> {
     pub payer: PublicKey,
     /// Of its failed channels, only ours count. They are barred, by short id or by alias.
     pub params: &'a RouteParameters,
-    /// Our usable channels.
+    /// Our usable channels, each with the largest HTLC that the node would offer as its `next_outbound_htlc_limit_msat`.
     pub channels: &'a [&'a ChannelDetails],
+    /// Why those cannot send the amount although they have the money. A search would see only a lack of balance.
+    pub hindrance: Option<Obstacle>,
     /// Seconds since the Unix epoch.
     pub now_s: u64,
 }
@@ -140,7 +142,7 @@ impl<'a> View<'a> {
             peers: FastMap::default(),
             final_cltv_delta: 0,
             sendable_msat: first_hops.iter().map(|it| it.next_outbound_htlc_limit_msat).sum(),
-            // LDK leaves room for twice the rate.
+            // The node leaves room for twice the rate.
             htlc_cost_msat: 2 * HTLC_WEIGHT * u64::from(fee_rate),
         };
         view.payer = view.number(query.payer.into());

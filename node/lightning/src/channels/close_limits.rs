@@ -9,7 +9,7 @@ use holdfast_signer_client::v1::Loss;
 use lightning::{chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW, ln::channel_state::ChannelDetails};
 
 /// This many HTLCs may be on their way into a channel while its rate rises.
-const CROSSING_HTLCS: u64 = 4;
+pub(super) const CROSSING_HTLCS: u64 = 4;
 
 pub struct CloseLimits {
     /// The most that the weight of a commitment may cost, for each of its channel's places.

@@ -29,20 +29,17 @@ impl SmallPayments {
         *self.slots.write().unwrap_or_else(PoisonError::into_inner) = slots;
     }
 
-    /// Narrows the search for a small payment to the free slots. Returns whether waiting for a slot could help it.
-    pub fn restrict(&self, channels: &mut Vec<&ChannelDetails>, route: &mut RouteParameters) -> bool {
-        let mut is_short = false;
-        channels.retain(|channel| {
+    /// Narrows the search for a small payment to the free slots.
+    pub fn restrict(&self, first_hops: &mut [ChannelDetails], route: &mut RouteParameters) {
+        for channel in first_hops {
             let free = u8::try_from(self.free_slots(channel)).unwrap_or(u8::MAX);
             if free == 0 {
-                is_short |= channel.outbound_capacity_msat >= route.final_value_msat;
+                channel.next_outbound_htlc_limit_msat = 0;
             } else if free < route.payment_params.max_path_count && !channel.pending_outbound_htlcs.is_empty() {
                 // A payee can make us split a payment, and all its parts may take this channel.
                 route.payment_params.max_path_count = free;
             }
-            free > 0
-        });
-        is_short
+        }
     }
 
     /// How many more small HTLCs the channel takes.

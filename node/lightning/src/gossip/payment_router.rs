@@ -6,7 +6,7 @@
 //! has got a route, on the same thread. So the router is also the manager's source of entropy, and notes those keys.
 
 use std::{
-    cell::{Cell, RefCell},
+    cell::RefCell,
     collections::{BTreeSet, VecDeque},
     sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
@@ -42,6 +42,7 @@ use super::{routes::ASKED_CLTV_DELTA, setbacks::Setbacks};
 use crate::{
     channels::{
         close_limits::CloseLimits,
+        outbound::{as_first_hop, hindrance},
         small_payments::{SmallPayments, is_small},
     },
     clock::unix_now,
@@ -56,7 +57,6 @@ thread_local! {
     static ANSWER: RefCell<Option<Step>> = const { RefCell::new(None) };
     /// The last question of LDK that got no route for lack of a request.
     static DECLINED: RefCell<Option<RouteParameters>> = const { RefCell::new(None) };
-    static LACKED_SLOT: Cell<bool> = const { Cell::new(false) };
 }
 
 /// No channel has this short id, and LDK does not use it as an alias.
@@ -182,12 +182,6 @@ impl PaymentRouter {
         result
     }
 
-    /// Whether this thread's last search was short of slots for small payments. A second look at the channels could not
-    /// tell, because a slot may have become free since.
-    pub(crate) fn lacked_small_slot(&self) -> bool {
-        LACKED_SLOT.take()
-    }
-
     /// `total_msat` is the whole payment, of which `asked` may be the missing part.
     fn ask<R>(
         &self,
@@ -207,10 +201,18 @@ impl PaymentRouter {
         }
         let random = self.keys.get_secure_random_bytes();
         let (seed, graph) = (u64::from_be_bytes(std::array::from_fn(|at| random[at])), self.graph.read_only());
-        let mut channels =
-            Vec::from_iter(channels.iter().copied().filter(|channel| !self.close_limits.is_full(channel)));
-        LACKED_SLOT.set(is_small(total_msat) && self.small.restrict(&mut channels, &mut params));
-        let query = Query { graph: &graph, payer, params: &params, channels: &channels, now_s: unix_now() };
+        let mut first_hops: Vec<_> = channels.iter().map(|channel| as_first_hop(channel, &self.close_limits)).collect();
+        if is_small(total_msat) {
+            self.small.restrict(&mut first_hops, &mut params);
+        }
+        let query = Query {
+            graph: &graph,
+            payer,
+            params: &params,
+            channels: &first_hops.iter().collect::<Vec<_>>(),
+            hindrance: hindrance(&first_hops, &params),
+            now_s: unix_now(),
+        };
         question(&mut self.pathfinder(), &query, seed)
     }
 

@@ -13,7 +13,7 @@ use lightning::{
 use tokio::task::block_in_place;
 
 use super::LightningNode;
-use crate::channels::inbound::receivable_msat;
+use crate::channels::{inbound::receivable_msat, outbound::sendable_msat};
 
 impl LightningNode {
     /// Reads between two state changes, so that money that a block moves from one place to another is counted once.
@@ -71,8 +71,9 @@ impl LightningNode {
             onchain_spendable_sat: signed(onchain.spendable_sat),
             onchain_reserve_sat: signed(reserve.total_sat),
             lightning_sat: signed(lightning_sat),
-            // Unlike the capacity, the limit leaves room for the commitment's fee, and respects the peer's limits.
-            lightning_outbound_msat: signed(usable().map(|c| c.next_outbound_htlc_limit_msat).sum()),
+            lightning_outbound_msat: signed(
+                usable().map(|c| sendable_msat(c, &self.channels.router.close_limits)).sum(),
+            ),
             lightning_inbound_msat: signed(usable().map(receivable_msat).sum()),
             closing_sat: signed(closing_sat),
             reserve_missing_sat: signed(reserve.missing_sat),

@@ -163,8 +163,9 @@ impl Reader for Invoices {
         Ok(None)
     }
 
+    /// The parts are only in the store, where the tests look for them.
     async fn part(&self, _: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
-        unserved()
+        Ok(None)
     }
 
     async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {

@@ -9,6 +9,7 @@ mod clocks;
 mod closes;
 mod commits;
 mod costs;
+mod crossing;
 mod events;
 mod failed_forwards;
 mod fee_rates;

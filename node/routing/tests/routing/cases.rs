@@ -232,8 +232,7 @@ fn the_next_leader_goes_on_with_what_a_payment_has_learnt() {
 
 #[test]
 fn a_path_that_ldk_cannot_send_is_not_tried_again() {
-    for (report, obstacle) in
-        [(Report::TooLarge, Obstacle::OnionSize { hops: 2 }), (Report::NotSent, Obstacle::NoChannel)]
+    for (report, obstacle) in [(Report::TooLarge, Obstacle::OnionSize { hops: 2 }), (Report::NotSent, Obstacle::Slots)]
     {
         let network = public();
         let mut payer = Payer::ours(&network, &[]);

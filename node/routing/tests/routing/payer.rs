@@ -77,8 +77,14 @@ impl Payer {
     pub fn quote(&mut self, network: &Network, params: &RouteParameters, wishes: &Wishes) -> Option<(Route, f64)> {
         let (graph, channels, payer, now_s) =
             (self.graph.clone(), network.our_channels(), network.nodes[US].id, self.clock_s);
-        let query =
-            Query { graph: &graph.read_only(), payer, params, channels: &channels.iter().collect::<Vec<_>>(), now_s };
+        let query = Query {
+            graph: &graph.read_only(),
+            payer,
+            params,
+            channels: &channels.iter().collect::<Vec<_>>(),
+            hindrance: None,
+            now_s,
+        };
         self.pathfinder()?.quote(&query, wishes, 0).ok()
     }
 
@@ -89,7 +95,8 @@ impl Payer {
         match &mut self.router {
             Router::Ours(pathfinder) => {
                 let graph = self.graph.read_only();
-                pathfinder.step(ID, &Query { graph: &graph, payer, params: &params, channels, now_s }, time, now_s)
+                let query = Query { graph: &graph, payer, params: &params, channels, hindrance: None, now_s };
+                pathfinder.step(ID, &query, time, now_s)
             }
             Router::Lnd(lnd) => {
                 lnd.route(network, &params, sent.len(), now_s).map_or(Step::Stuck, |path| Step::Send(vec![path]))

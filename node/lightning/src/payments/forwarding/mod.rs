@@ -6,6 +6,7 @@ mod absent;
 pub mod closed;
 pub mod failures;
 pub mod forwards;
+mod next_channel;
 pub mod onward;
 pub mod screening;
 mod share;

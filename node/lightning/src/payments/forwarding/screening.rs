@@ -30,6 +30,7 @@ use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
 use super::{
     failures::{FailureLimit, HtlcCounts},
+    next_channel::NextChannels,
     onward::Onward,
     share::{HtlcId, InFlight, Next},
     slots::KnownSlots,
@@ -141,6 +142,8 @@ impl Screening {
             peers.extend(ids.map(|id| (id, channel.counterparty.node_id)));
         }
         let ids: HashSet<_> = parked.iter().map(|(htlc, _)| (htlc.channel, htlc.htlc_id)).collect();
+        let mut next_channels = NextChannels::new(&channels, &self.slots.close_limits);
+        in_flight.leaving(&channels, &ids).into_iter().for_each(|next| next_channels.add(next));
         let mut headroom = in_flight.headroom(&channels, &ids, &our_hashes(manager), self.percent);
         let mut counts = HtlcCounts::of(channels.iter().map(|(channel, _)| channel));
         let mut deposits = HashMap::new();
@@ -168,11 +171,15 @@ impl Screening {
                 return Some("failures");
             }
             let onward = peer.zip(next).map(|(peer, (_, msat))| Next { peer, msat });
+            if onward.is_some_and(|next| !next_channels.allow(next)) {
+                return Some("balance");
+            }
             if !headroom.admit(id, onward, forward.payment_hash, forward.amount_msat) {
                 return Some("share");
             }
-            if let Some(peer) = peer {
-                counts.add(peer);
+            if let Some(next) = onward {
+                counts.add(next.peer);
+                next_channels.add(next);
             }
             None
         };

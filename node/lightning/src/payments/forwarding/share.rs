@@ -9,7 +9,10 @@ use std::collections::{HashMap, HashSet};
 use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::Slots;
 use lightning::{
-    ln::{channel_state::ChannelDetails, types::ChannelId},
+    ln::{
+        channel_state::{ChannelDetails, InboundHTLCStateDetails},
+        types::ChannelId,
+    },
     types::payment::PaymentHash,
 };
 
@@ -38,6 +41,23 @@ pub struct Next {
 }
 
 impl InFlight {
+    /// Returns the forwards that we have let through, and that LDK has not put into a channel yet.
+    pub fn leaving(&self, channels: &[(ChannelDetails, Slots)], parked: &HashSet<HtlcId>) -> Vec<Next> {
+        let outgoing = channels.iter().flat_map(|(channel, _)| &channel.pending_outbound_htlcs);
+        let offered: HashSet<_> = outgoing.map(|htlc| htlc.payment_hash).collect();
+        let mut leaving = Vec::new();
+        for (channel, _) in channels {
+            for htlc in &channel.pending_inbound_htlcs {
+                let id = (channel.channel_id, htlc.htlc_id);
+                let is_open = htlc.state == Some(InboundHTLCStateDetails::Committed);
+                if is_open && !parked.contains(&id) && !offered.contains(&htlc.payment_hash) {
+                    leaving.extend(self.0.get(&id).and_then(|forwarded| forwarded.next));
+                }
+            }
+        }
+        leaving
+    }
+
     /// Brings it up to date with the channels, and returns what their share has left for the `parked` HTLCs. `ours` are the
     /// hashes of our own payments.
     pub fn headroom(
@@ -200,6 +220,7 @@ fn small_outgoing(channel: &ChannelDetails, slots: Slots, ours: &HashSet<Payment
 #[cfg(test)]
 mod tests {
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
+    use holdfast_routing::Obstacle;
     use lightning::{
         ln::channel_state::{ChannelCounterparty, InboundHTLCDetails, OutboundHTLCDetails},
         routing::router::{PaymentParameters, RouteParameters},
@@ -207,7 +228,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::channels::small_payments::SmallPayments;
+    use crate::channels::{outbound::hindrance, small_payments::SmallPayments};
 
     const MSAT: u64 = 10_000_000;
     /// The peer through which our own payments leave.
@@ -320,14 +341,16 @@ mod tests {
     fn p9_a_small_payment_has_no_more_parts_than_small_slots_are_free() {
         let small = SmallPayments::default();
         small.set_slots([(ChannelId([HUB; 32]), 50)].into());
-        for (held, expected) in [(1, (1, 10, false)), (36, (1, 2, false)), (38, (0, 10, true))] {
+        for (held, expected) in [(1, (true, 10, None)), (36, (true, 2, None)), (38, (false, 10, Some(Obstacle::Slots)))]
+        {
             let (mut hub, _) = channel(HUB, 0..0, 0..40);
             hub.pending_outbound_htlcs[..held].iter_mut().for_each(|htlc| htlc.amount_msat = MSAT - 1);
             let payee = PaymentParameters::from_node_id(peer(HUB), 40).with_max_path_count(10);
             let mut route = RouteParameters::from_payment_params_and_value(payee, 100_000);
-            let mut channels = vec![&hub];
-            let waits = small.restrict(&mut channels, &mut route);
-            assert_eq!((channels.len(), route.payment_params.max_path_count, waits), expected);
+            let mut channels = [hub];
+            small.restrict(&mut channels, &mut route);
+            let is_open = channels[0].next_outbound_htlc_limit_msat > 0;
+            assert_eq!((is_open, route.payment_params.max_path_count, hindrance(&channels, &route)), expected);
         }
     }
 

@@ -12,11 +12,7 @@ use holdfast_proto::{
     signer::v1::{OfferPayment, Payment, approve_request::What},
 };
 use holdfast_routing::{Step, Time};
-use lightning::{
-    ln::{channel_state::ChannelDetails, channelmanager::PaymentId},
-    sign::EntropySource,
-    util::ser::Writeable,
-};
+use lightning::{ln::channelmanager::PaymentId, sign::EntropySource, util::ser::Writeable};
 use tokio::{
     task::block_in_place,
     time::{sleep, timeout},
@@ -30,7 +26,6 @@ use super::{
     probe_results::{payment_hash, secret},
 };
 use crate::{
-    channels::close_limits::CloseLimits,
     commit::queue::CommitLock,
     gateways::is_denial,
     payments::forwarding::forwards::YOUTH,
@@ -350,12 +345,8 @@ impl Sending {
     /// Waits while a route may come. No peer must be able to hold a payment for ever.
     fn without_route(&self, id: PaymentId, entry: &mut Entry, peers: Peers, time: Time) -> Next {
         let is_first = std::mem::replace(&mut entry.failure, FailureReason::NoRoute) != FailureReason::NoRoute;
-        let (age, Record { budget, amount_msat, job, .. }) = (time.age, &entry.record);
-        let is_full = |channel: &ChannelDetails| is_full(channel, *amount_msat, &self.router.close_limits);
-        let has_no_room = self.router.lacked_small_slot() || self.manager.list_usable_channels().iter().any(is_full);
-        if has_no_room {
-            self.router.pathfinder().blame_slots(id);
-        }
+        let (age, Record { budget, job, .. }) = (time.age, &entry.record);
+        let has_no_room = self.router.pathfinder().lacks_room(id);
         let mut may_stall = || entry.place.as_mut().is_none_or(|place| self.backlog.stalled.take_over(place));
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH))
             || (age < budget.timeout && has_no_room && may_stall())
@@ -389,11 +380,4 @@ impl Sending {
 /// Whether the signers' bound has room for the payment once others have ended.
 fn lacks_room(error: &Error) -> bool {
     matches!(error, Error::Refused { rule, .. } if rule == NO_ROOM)
-}
-
-/// Whether the channel has the money for the payment, but takes no further HTLC until one of its own has ended.
-fn is_full(channel: &ChannelDetails, amount_msat: u64, close_limits: &CloseLimits) -> bool {
-    let has_money = channel.outbound_capacity_msat >= amount_msat.max(1);
-    let has_no_slot = channel.next_outbound_htlc_limit_msat == 0 && !channel.pending_outbound_htlcs.is_empty();
-    has_money && (has_no_slot || close_limits.is_full(channel))
 }

@@ -22,6 +22,7 @@ use super::{
 };
 use crate::{
     calls::{limits, parse},
+    channels::outbound::sendable_msat,
     payments::receiving::hints,
 };
 
@@ -114,7 +115,7 @@ impl Sending {
         let allowed = request.route.clone().unwrap_or_default().first_channel_ids;
         let with = |peer: PublicKey| ours.iter().filter(move |it| it.counterparty.node_id == peer);
         let first = with(nodes[0]).filter(|it| allowed.is_empty() || allowed.contains(&it.channel_id.to_string()));
-        let first = first.max_by_key(|it| it.next_outbound_htlc_limit_msat);
+        let first = first.max_by_key(|it| sendable_msat(it, &self.router.close_limits));
         let (us, graph) = (self.manager.get_our_node_id(), self.router.graph.read_only());
         let between = |pair: &[PublicKey]| match pair[1] == us {
             true => with(pair[0]).filter_map(hints::through).flat_map(|hint| hint.0).collect(),
@@ -136,7 +137,7 @@ impl Sending {
             msat = msat.saturating_add(fee_msat(dearest, msat));
             blocks += channels.iter().map(|it| u32::from(it.cltv_expiry_delta)).max().unwrap_or(0);
         }
-        let first = first.filter(|it| it.next_outbound_htlc_limit_msat >= msat);
+        let first = first.filter(|it| sendable_msat(it, &self.router.close_limits) >= msat);
         let Some(channel) = first.and_then(ChannelDetails::get_outbound_payment_scid) else {
             return Ok(Err(format!("no channel to node {} can send {msat}msat", nodes[0])));
         };

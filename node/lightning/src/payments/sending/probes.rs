@@ -27,6 +27,7 @@ use super::{
 };
 use crate::{
     calls::{limits, parse},
+    channels::outbound::can_send,
     clock::unix_now,
     gossip::{routes::FINAL_CLTV_DELTA, scid},
     payments::records,
@@ -172,6 +173,10 @@ impl Sending {
         id: PaymentId,
         paths: Vec<Path>,
     ) -> Result<(), RetryableSendFailure> {
+        // Other HTLCs may have left while the signers were asked.
+        if !can_send(self.manager.list_usable_channels(), &paths, &self.router.close_limits) {
+            return Err(RetryableSendFailure::RouteNotFound);
+        }
         let onion = RecipientOnionFields::secret_only(PaymentSecret(self.keys.get_secure_random_bytes()));
         let (hash, route) = (payment_hash(&id), Route { paths, route_params: None });
         self.router

@@ -28,7 +28,7 @@ use super::{
     unused_orders::Payee,
 };
 use crate::{
-    channels::small_payments::is_small,
+    channels::{outbound::sendable_msat, small_payments::is_small},
     commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::{
@@ -176,8 +176,11 @@ impl Sending {
         let first = ours(path.hops[0].short_channel_id).filter(|it| it.counterparty.node_id == path.hops[0].pubkey);
         // LDK counts from the next block.
         let blocks = share.final_height.saturating_sub(self.manager.current_best_block().height + 1);
-        let lacks_slot = |channel| is_small(path.final_value_msat()) && self.router.small.free_slots(channel) == 0;
-        if first.is_none_or(lacks_slot) || blocks == 0 || record.age() >= OLDEST {
+        let lacks_room = |channel| {
+            share.cost_msat() > sendable_msat(channel, &self.router.close_limits)
+                || (is_small(path.final_value_msat()) && self.router.small.free_slots(channel) == 0)
+        };
+        if first.is_none_or(lacks_room) || blocks == 0 || record.age() >= OLDEST {
             return Ok(());
         }
         let last = path.hops.len() - 1;
