@@ -16,7 +16,9 @@ use lightning::{
     types::features::{InitFeatures, NodeFeatures},
 };
 
-use super::{gate::MessageGate, onion_limiter::OnionLimiter, short_ids::ShortIds, storage::PeerStorage};
+use super::{
+    gate::MessageGate, next_node::NextNode, onion_limiter::OnionLimiter, short_ids::ShortIds, storage::PeerStorage,
+};
 use crate::{
     gossip::intake::Intake,
     ldk::{ChannelManager, Logger, MessageRouter, Router},
@@ -27,7 +29,7 @@ pub type OnionMessenger = lightning::onion_message::messenger::OnionMessenger<
     Arc<RemoteKeys>,
     Arc<RemoteKeys>,
     Logger,
-    Arc<ChannelManager>,
+    Arc<NextNode>,
     Arc<MessageRouter>,
     OffersHandler,
     Arc<ChannelManager>,

@@ -7,6 +7,7 @@ pub mod dialer;
 pub mod fronts;
 pub mod gate;
 pub mod handlers;
+pub mod next_node;
 pub mod onion_limiter;
 pub mod restriction;
 pub mod short_ids;

@@ -23,6 +23,7 @@ mod lost_payments;
 mod operators;
 mod peer_errors;
 mod poisoned;
+mod private_channels;
 mod refusals;
 mod reorganised;
 mod repeats;
