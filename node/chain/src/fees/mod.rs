@@ -113,6 +113,12 @@ impl FeeEstimates {
         self.market().anchors_least.at(now).max(inherited.map_or(0, |least| least.at(now)))
     }
 
+    /// Returns the rate that our commitments with anchors get unless [`Self::hold_anchors`] holds it back.
+    pub fn wanted_for_anchors(&self) -> u32 {
+        let limited = self.market().anchors.min(self.most_for_anchors.load(Ordering::Relaxed));
+        limited.max(self.least_for_anchors()).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
+    }
+
     /// Keeps our commitments with anchors at or below this rate, unless [`Self::least_for_anchors`] is higher.
     pub fn limit_anchors(&self, most: u32) {
         self.most_for_anchors.store(most, Ordering::Relaxed);
@@ -148,17 +154,16 @@ impl FeeEstimates {
 
 impl FeeEstimator for FeeEstimates {
     fn get_est_sat_per_1000_weight(&self, target: ConfirmationTarget) -> u32 {
-        let (least, most) = match target {
+        let rate = match target {
             ConfirmationTarget::AnchorChannelFee => {
-                let ceiling = self.ceiling_for_anchors.load(Ordering::Relaxed);
-                (self.least_for_anchors().min(ceiling), self.most_for_anchors.load(Ordering::Relaxed).min(ceiling))
+                self.wanted_for_anchors().min(self.ceiling_for_anchors.load(Ordering::Relaxed))
             }
             // Our commitments keep a spike's rate for hours. Above this estimate, their fees would count as dust, and LDK
             // would add no HTLC to them.
-            ConfirmationTarget::MaximumFeeEstimate => (self.least_for_anchors(), u32::MAX),
-            _ => (0, u32::MAX),
+            ConfirmationTarget::MaximumFeeEstimate => self.market().rate(target).max(self.least_for_anchors()),
+            _ => self.market().rate(target),
         };
-        self.market().rate(target).min(most).max(least).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
+        rate.clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
     }
 }
 

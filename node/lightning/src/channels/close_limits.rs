@@ -1,12 +1,15 @@
 //! Keeps the node's own steps within the signers' limits on what a close may cost. LDK could not take a refused one back.
 //!
 //! For example, the default limit pays for 128 HTLCs at 250 sat/vB. At 500 sat/vB it pays for 60, and the node offers 30.
+//! The [peers' limit](fee_exposure) applies as well, and is usually the lower one.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use holdfast_proto::closing::{ANCHORS_SAT, DUST_SAT, MOST_HTLCS, SLOTS_PER_PLACE, weight};
 use holdfast_signer_client::v1::Loss;
 use lightning::{chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW, ln::channel_state::ChannelDetails};
+
+use super::fee_exposure;
 
 /// This many HTLCs may be on their way into a channel while its rate rises.
 pub(super) const CROSSING_HTLCS: u64 = 4;
@@ -18,6 +21,8 @@ pub struct CloseLimits {
     has_places: AtomicBool,
     /// The rate that mempools demand of the channels that we have funded.
     wanted_rate: AtomicU32,
+    /// The rate that those channels get unless a limit holds it back.
+    market_rate: AtomicU32,
 }
 
 impl CloseLimits {
@@ -26,6 +31,7 @@ impl CloseLimits {
             fee_msat: fee_msat(loss).into(),
             has_places: loss.channel_places.is_some().into(),
             wanted_rate: AtomicU32::new(0),
+            market_rate: AtomicU32::new(0),
         }
     }
 
@@ -50,30 +56,49 @@ impl CloseLimits {
         self.wanted_rate.store(sat_per_kw, Relaxed);
     }
 
+    /// From now on, we offer only as many HTLCs in our channels as the peers' limit would pay for at this rate.
+    pub fn expect_market_rate(&self, sat_per_kw: u32) {
+        self.market_rate.store(sat_per_kw, Relaxed);
+    }
+
+    /// Whether a rise of our rate waits, because it would take this channel beyond its peer's limit.
+    pub fn holds_back_rise(&self, channel: &ChannelDetails) -> bool {
+        fee_exposure::holds_back(channel, self.market_rate.load(Relaxed))
+    }
+
     /// Returns the highest rate that our channels may get now. LDK gives all of them the same, so a rise waits for the busiest.
     pub fn ceiling(&self, channels: &[ChannelDetails]) -> u32 {
         let ours = channels.iter().filter(|channel| channel.is_outbound);
         let htlcs = ours.clone().map(|of| of.pending_inbound_htlcs.len() + of.pending_outbound_htlcs.len()).max();
         let present = ours.filter_map(|channel| channel.feerate_sat_per_1000_weight).max();
-        self.ceiling_at(present.unwrap_or(0), htlcs.unwrap_or(0))
+        let by_signers = self.ceiling_at(present.unwrap_or(0), htlcs.unwrap_or(0));
+        by_signers.min(fee_exposure::ceiling(channels, self.market_rate.load(Relaxed).min(by_signers)))
     }
 
     fn ceiling_at(&self, present: u32, htlcs: usize) -> u32 {
         let wanted = self.wanted_rate.load(Relaxed).max(self.highest_rate());
         let weight = weight::COMMITMENT + weight::HTLC_OUTPUT * (htlcs as u64 + CROSSING_HTLCS);
         let paid = u32::try_from(self.fee_msat.load(Relaxed) / weight).unwrap_or(u32::MAX).max(self.highest_rate());
-        // A part of the rise would be worse than none: an LDK peer closes a channel whose new rate is below its floor.
+        // A part of the rise would make a close dearer, and still be too little for mempools.
         if wanted <= paid { wanted } else { present.min(paid) }
     }
 
-    /// Returns how many HTLCs of ours the limit pays for at the channel's rate, also after a rise that is due.
+    /// Returns how many HTLCs of ours the limits pay for at the channel's rate, also after a rise that is due.
     pub fn slots(&self, channel: &ChannelDetails) -> u16 {
         let wanted = if channel.is_outbound { self.wanted_rate.load(Relaxed) } else { 0 };
-        self.slots_at(channel.feerate_sat_per_1000_weight.unwrap_or(0).max(wanted), channel.pending_inbound_htlcs.len())
+        let sat_per_kw = channel.feerate_sat_per_1000_weight.unwrap_or(0).max(wanted);
+        let by_signers = self.slots_at(sat_per_kw, channel.pending_inbound_htlcs.len());
+        by_signers.min(fee_exposure::slots(channel, self.market_rate.load(Relaxed)))
     }
 
     pub fn is_full(&self, channel: &ChannelDetails) -> bool {
         channel.pending_outbound_htlcs.len() >= self.slots(channel).into()
+    }
+
+    /// Returns how many more HTLCs the limits pay for, which is how many parts one payment may add to an open channel.
+    pub fn most_parts(&self, channel: &ChannelDetails) -> u8 {
+        let all = 2 * usize::from(self.slots(channel));
+        all.saturating_sub(channel.pending_outbound_htlcs.len()).try_into().unwrap_or(u8::MAX)
     }
 
     fn slots_at(&self, sat_per_kw: u32, incoming: usize) -> u16 {

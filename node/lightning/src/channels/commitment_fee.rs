@@ -9,8 +9,13 @@ const HTLC: u64 = 172;
 
 /// Returns the fee at the channel's present rate, if the commitment has outputs for this many HTLCs.
 pub fn fee_msat(channel: &ChannelDetails, htlcs: u64) -> u64 {
+    weight(channel, htlcs) * u64::from(channel.feerate_sat_per_1000_weight.unwrap_or(0))
+}
+
+/// Returns the weight of the channel's commitment, if that has outputs for this many HTLCs.
+pub fn weight(channel: &ChannelDetails, htlcs: u64) -> u64 {
     let frame = if has_anchors(channel) { WITH_ANCHORS } else { WITHOUT_ANCHORS };
-    (frame + htlcs * HTLC) * u64::from(channel.feerate_sat_per_1000_weight.unwrap_or(0))
+    frame + htlcs * HTLC
 }
 
 /// Returns the least that a funder keeps back when it adds an HTLC to this many. That includes BOLT 2's buffer for a spike:

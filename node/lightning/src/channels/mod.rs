@@ -12,6 +12,7 @@ pub mod cold;
 mod commitment_fee;
 pub mod events;
 pub mod fee_bumper;
+mod fee_exposure;
 pub mod fundings;
 pub mod history;
 pub mod inbound;
@@ -123,12 +124,28 @@ impl Channels {
                 self.cap_forwards(locked, loss.max_forward_sat.map(|sat| sat.saturating_mul(1000)))
             });
         }
+        self.limit_rate(of_forwards);
+    }
+
+    /// Sets the highest rate that LDK may give our commitments. Call it directly before LDK's tick, because it depends on the
+    /// HTLCs in flight, and on which peers are connected.
+    pub(crate) fn limit_rate(&self, of_forwards: &close_limits::CloseLimits) {
         let limits = &self.router.close_limits;
         let wanted = self.fees.least_for_anchors().min(MAX_FEE_RATE);
         limits.expect_rate(wanted);
         of_forwards.expect_rate(wanted);
         self.fees.limit_anchors(limits.highest_rate());
+        let market = self.fees.wanted_for_anchors();
+        limits.expect_market_rate(market);
+        of_forwards.expect_market_rate(market);
         self.fees.hold_anchors(limits.ceiling(&self.manager.list_channels()));
+    }
+
+    /// Returns the channels whose HTLCs keep the rate of all our commitments from rising.
+    pub fn holding_rate(&self) -> Vec<String> {
+        let mut channels = self.manager.list_usable_channels();
+        channels.retain(|channel| self.router.close_limits.holds_back_rise(channel));
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
     /// The channels whose next step the signers refuse.

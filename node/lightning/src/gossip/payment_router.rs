@@ -205,6 +205,11 @@ impl PaymentRouter {
         if is_small(total_msat) {
             self.small.restrict(&mut first_hops, &mut params);
         }
+        for open in first_hops.iter().filter(|channel| channel.next_outbound_htlc_limit_msat > 0) {
+            // A payee can make us split a payment, and all its parts may take this channel.
+            let parts = &mut params.payment_params.max_path_count;
+            *parts = self.close_limits.most_parts(open).min(*parts);
+        }
         let query = Query {
             graph: &graph,
             payer,

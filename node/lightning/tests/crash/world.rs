@@ -12,6 +12,7 @@ mod costs;
 mod crossing;
 mod events;
 mod failed_forwards;
+mod fee_exposure;
 mod fee_rates;
 mod fees;
 mod final_expiry;

@@ -30,6 +30,8 @@ pub(super) struct Facts {
     pub refused: Vec<String>,
     /// The channels whose peer keeps reporting an internal error.
     pub failing: Vec<String>,
+    /// The channels whose HTLCs keep the rate of our commitments from rising.
+    pub holding_rate: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub gossip_age: Option<Duration>,
     pub quarantine: v1::Quarantine,
@@ -96,6 +98,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if !facts.failing.is_empty() {
         let channels = facts.failing.join(", ");
         all.push(FAILING.found("channels", format!("the peer keeps reporting an internal error in {channels}")));
+    }
+    if !facts.holding_rate.is_empty() {
+        let channels = facts.holding_rate.join(", ");
+        all.push(RATE_HELD.found("channels", format!("a higher fee rate waits for the HTLCs of {channels}")));
     }
     for SlotUsage { channel, direction, used, slots } in facts.slots.iter().filter(|usage| usage.ratio() >= NEARLY_FULL)
     {
@@ -213,6 +219,12 @@ const FAILING: Check = Check {
     risk: "each error interrupts the payments with that peer, and a channel closes when an HTLC expires",
     remedy: "ask the peer's operator to look for `failing link` in LND's log. If the errors go on, force-close",
 };
+const RATE_HELD: Check = Check {
+    name: "channels-rate-held",
+    severity: Note,
+    risk: "the commitments of all channels that you opened keep their old rate, so a force-close needs more of the reserve",
+    remedy: "settle hold invoices, or wait until the HTLCs end: docs/reference/fees.md#the-peers-limit",
+};
 const FULL: Check = Check {
     name: "channel-slots",
     severity: Risk,
@@ -307,6 +319,7 @@ mod tests {
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
+            (|it| it.holding_rate = vec!["ab".into()], "channels-rate-held"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.stranded_withdrawals = vec![stranded()], "withdrawals-lost"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
@@ -337,6 +350,7 @@ mod tests {
                 stopped: vec![],
                 refused: vec![],
                 failing: vec![],
+                holding_rate: vec![],
                 slots: vec![],
                 gossip_age: Some(SILENT),
                 quarantine: Default::default(),

@@ -312,14 +312,16 @@ impl Replica {
                 node.channels.stopped(),
                 node.peers.refused_channels(),
                 node.peers.failing_channels(),
+                node.channels.holding_rate(),
                 node.slot_usage(),
                 has_gossip.then(|| node.gossip_age()).flatten(),
             )
         };
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, threads::run(money)), timeout(PATIENCE, self.has_standby()));
-        let ((balance, lost_channels, without_policy, stopped, refused, failing, slots, gossip_age), has_standby) =
-            (money.ok().and_then(Result::ok).unwrap_or_default(), has_standby.ok().flatten());
+        let has_standby = has_standby.ok().flatten();
+        let (balance, lost_channels, without_policy, stopped, refused, failing, holding_rate, slots, gossip_age) =
+            money.ok().and_then(Result::ok).unwrap_or_default();
         Some(leader::Facts {
             has_standby,
             database_behind,
@@ -333,6 +335,7 @@ impl Replica {
             stopped,
             refused,
             failing,
+            holding_rate,
             slots,
             gossip_age,
             quarantine,
