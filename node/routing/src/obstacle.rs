@@ -14,6 +14,8 @@ pub enum Obstacle {
     },
     /// A channel has the money, but takes no further HTLC.
     Slots,
+    /// A channel has the money, but the peer that funded it cannot pay the commitment's fee for another HTLC.
+    FunderDrained,
     FeeLimit {
         fee_msat: u64,
     },
@@ -52,6 +54,11 @@ impl fmt::Display for Obstacle {
                 f,
                 "the channels that have the money already carry as many payments as they may: try again when those \
                  have ended, or open another channel"
+            ),
+            Self::FunderDrained => write!(
+                f,
+                "a channel has the money, but the peer that opened it has too little left to pay the fee for another \
+                 payment: wait until fees fall, or close the channel"
             ),
             Self::FeeLimit { fee_msat } => write!(f, "the cheapest route costs {fee_msat}msat: raise the fee limit"),
             Self::ExpiryLimit { blocks } => write!(

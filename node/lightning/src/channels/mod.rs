@@ -148,6 +148,13 @@ impl Channels {
         channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
+    /// Returns the channels in which we can send only dust, because their funder cannot pay for another HTLC.
+    pub fn with_drained_funder(&self) -> Vec<String> {
+        let mut channels = self.manager.list_usable_channels();
+        channels.retain(outbound::is_funder_drained);
+        channels.iter().map(|channel| channel.channel_id.to_string()).collect()
+    }
+
     /// The channels whose next step the signers refuse.
     pub fn stopped(&self) -> Vec<String> {
         let mut channels = self.manager.list_channels();

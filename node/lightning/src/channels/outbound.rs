@@ -87,12 +87,25 @@ pub fn hindrance(first_hops: &[ChannelDetails], route: &RouteParameters) -> Opti
         }
         helps(all_now, all_later)
     };
-    would_help(after_htlcs_msat).then_some(Obstacle::Slots)
+    if would_help(after_htlcs_msat) {
+        return Some(Obstacle::Slots);
+    }
+    would_help(|it| if is_funder_drained(it) { it.outbound_capacity_msat } else { 0 })
+        .then_some(Obstacle::FunderDrained)
+}
+
+/// Whether we can send only dust, because the peer that funded the channel cannot pay the fee for a single HTLC's output.
+/// That happens if it spends all that it may, and then raises the rate.
+pub fn is_funder_drained(channel: &ChannelDetails) -> bool {
+    let offered_msat: u64 = channel.pending_outbound_htlcs.iter().map(|htlc| htlc.amount_msat).sum();
+    !channel.is_outbound
+        && channel.next_outbound_htlc_limit_msat < channel.outbound_capacity_msat
+        && (channel.inbound_capacity_msat + offered_msat) / 1000 < fee_msat(channel, 1) / 1000
 }
 
 /// Returns what a full channel can send once its HTLCs have ended, even if none of them brings us money.
 fn after_htlcs_msat(channel: &ChannelDetails) -> u64 {
-    if channel.next_outbound_htlc_limit_msat > 0 || htlc_count(channel) == 0 {
+    if channel.next_outbound_htlc_limit_msat > 0 || htlc_count(channel) == 0 || is_funder_drained(channel) {
         return 0;
     }
     spendable_msat(channel, 0).min(channel.counterparty.outbound_htlc_maximum_msat.unwrap_or(u64::MAX))

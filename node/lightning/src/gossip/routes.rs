@@ -64,7 +64,7 @@ impl Routes {
 pub fn obstacle_message(obstacle: Obstacle) -> v1::Obstacle {
     match obstacle {
         Obstacle::NoChannel => v1::Obstacle::NoChannel,
-        Obstacle::Balance { .. } | Obstacle::Slots => v1::Obstacle::Balance,
+        Obstacle::Balance { .. } | Obstacle::Slots | Obstacle::FunderDrained => v1::Obstacle::Balance,
         Obstacle::FeeLimit { .. } => v1::Obstacle::FeeLimit,
         Obstacle::ExpiryLimit { .. } => v1::Obstacle::ExpiryLimit,
         Obstacle::HopLimit { .. } | Obstacle::OnionSize { .. } => v1::Obstacle::HopLimit,

@@ -32,6 +32,8 @@ pub(super) struct Facts {
     pub failing: Vec<String>,
     /// The channels whose HTLCs keep the rate of our commitments from rising.
     pub holding_rate: Vec<String>,
+    /// The channels whose funder cannot pay for another HTLC.
+    pub drained: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub gossip_age: Option<Duration>,
     pub quarantine: v1::Quarantine,
@@ -102,6 +104,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if !facts.holding_rate.is_empty() {
         let channels = facts.holding_rate.join(", ");
         all.push(RATE_HELD.found("channels", format!("a higher fee rate waits for the HTLCs of {channels}")));
+    }
+    if !facts.drained.is_empty() {
+        let channels = facts.drained.join(", ");
+        all.push(DRAINED.found("channels", format!("the peer cannot pay the fee for another HTLC in {channels}")));
     }
     for SlotUsage { channel, direction, used, slots } in facts.slots.iter().filter(|usage| usage.ratio() >= NEARLY_FULL)
     {
@@ -225,6 +231,12 @@ const RATE_HELD: Check = Check {
     risk: "the commitments of all channels that you opened keep their old rate, so a force-close needs more of the reserve",
     remedy: "settle hold invoices, or wait until the HTLCs end: docs/reference/fees.md#the-peers-limit",
 };
+const DRAINED: Check = Check {
+    name: "channels-funder-drained",
+    severity: Risk,
+    risk: "you can send only a few hundred sat at a time through such a channel, whatever your balance",
+    remedy: "wait until fees fall, or close it: docs/reference/channels.md#what-a-channel-can-send",
+};
 const FULL: Check = Check {
     name: "channel-slots",
     severity: Risk,
@@ -320,6 +332,7 @@ mod tests {
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
             (|it| it.holding_rate = vec!["ab".into()], "channels-rate-held"),
+            (|it| it.drained = vec!["ab".into()], "channels-funder-drained"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.stranded_withdrawals = vec![stranded()], "withdrawals-lost"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
@@ -351,6 +364,7 @@ mod tests {
                 refused: vec![],
                 failing: vec![],
                 holding_rate: vec![],
+                drained: vec![],
                 slots: vec![],
                 gossip_age: Some(SILENT),
                 quarantine: Default::default(),

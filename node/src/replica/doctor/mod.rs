@@ -313,6 +313,7 @@ impl Replica {
                 node.peers.refused_channels(),
                 node.peers.failing_channels(),
                 node.channels.holding_rate(),
+                node.channels.with_drained_funder(),
                 node.slot_usage(),
                 has_gossip.then(|| node.gossip_age()).flatten(),
             )
@@ -320,8 +321,18 @@ impl Replica {
         let (money, has_standby) =
             tokio::join!(timeout(PATIENCE, threads::run(money)), timeout(PATIENCE, self.has_standby()));
         let has_standby = has_standby.ok().flatten();
-        let (balance, lost_channels, without_policy, stopped, refused, failing, holding_rate, slots, gossip_age) =
-            money.ok().and_then(Result::ok).unwrap_or_default();
+        let (
+            balance,
+            lost_channels,
+            without_policy,
+            stopped,
+            refused,
+            failing,
+            holding_rate,
+            drained,
+            slots,
+            gossip_age,
+        ) = money.ok().and_then(Result::ok).unwrap_or_default();
         Some(leader::Facts {
             has_standby,
             database_behind,
@@ -336,6 +347,7 @@ impl Replica {
             refused,
             failing,
             holding_rate,
+            drained,
             slots,
             gossip_age,
             quarantine,

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use holdfast_lightning::{
-    channels::{close_limits::CloseLimits, outbound::sendable_msat},
+    channels::{
+        close_limits::CloseLimits,
+        outbound::{is_funder_drained, sendable_msat},
+    },
     gossip::scid,
 };
 use holdfast_model::PaymentStatus::{Failed, Pending, Succeeded};
@@ -11,7 +14,11 @@ use holdfast_proto::{
     node::{duration, signed, v1},
     signer::v1::{Payment as Ordered, order::What},
 };
-use lightning::ln::channel_state::ChannelDetails;
+use holdfast_routing::Obstacle;
+use lightning::{
+    ln::channel_state::ChannelDetails,
+    routing::router::{PaymentParameters, RouteParameters},
+};
 
 use super::{ENDS, OURS, World, retries::hash};
 
@@ -85,6 +92,33 @@ fn a_payment_that_lacks_a_slot_says_so_and_waits() {
     assert!(explanation.contains("already carry as many payments"), "{explanation}");
     assert_eq!(world.keysend_through(&channel, 1_000_000), Some(Pending));
     assert_eq!((world.drive(), world.htlcs()), (Some(Pending), 23));
+}
+
+#[test]
+fn a_search_names_a_funder_that_has_spent_all_and_raised_its_rate() {
+    let mut world = World::with_payee();
+    let theirs = world.channels_of(ENDS[0]).into_iter().find(|it| it.is_outbound).unwrap();
+    world.avoided = world.channels.keys().copied().filter(|id| *id != theirs.channel_id.0).collect();
+    world.pay_to(ENDS[0], OURS, theirs.next_outbound_htlc_limit_msat, 1, true);
+    world.quiesce();
+    assert_eq!(world.ours.node.channels.with_drained_funder(), [""; 0]);
+
+    // Unlike Core Lightning, an LDK peer does not raise a rate that leaves it no room for an HTLC.
+    let paid = world.channel(&theirs);
+    let risen = ChannelDetails {
+        feerate_sat_per_1000_weight: paid.feerate_sat_per_1000_weight.map(|rate| rate * 5 / 4),
+        next_outbound_htlc_limit_msat: 353_999,
+        ..paid
+    };
+    assert!(is_funder_drained(&risen));
+    let payee = PaymentParameters::from_node_id(world.peers[0].id, 80);
+    let router = &world.ours.node.payments.sending.accepted.router;
+    let obstacle = |msat| {
+        router.route(None, &RouteParameters::from_payment_params_and_value(payee.clone(), msat), &[&risen]).err()
+    };
+    assert_eq!(obstacle(100_000_000), Some(Obstacle::FunderDrained));
+    assert_eq!(obstacle(100_000_000_000), Some(Obstacle::Balance { sendable_msat: 353_999 }));
+    assert_eq!(obstacle(300_000), None);
 }
 
 #[test]
