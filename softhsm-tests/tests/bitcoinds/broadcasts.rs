@@ -20,7 +20,7 @@ async fn p7_no_answer_to_one_transaction_keeps_another_from_the_network() {
     for answer in [(|| Answer::Error(-1, "unheard of")) as fn() -> Answer, || Answer::Status(413)] {
         let (first, second) = (payments.next().unwrap(), payments.next().unwrap());
         let refused = serialize_hex(&first);
-        proxy.answer(move |_, params| (params[0] == *refused).then(answer));
+        proxy.answer(move |_, params| (params[0] == *refused || params[0][0] == *refused).then(answer));
         outbox.send(vec![first]);
         outbox.send(vec![second.clone()]);
         in_mempool(&network, real, second.compute_txid()).await;
