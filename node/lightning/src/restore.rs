@@ -427,8 +427,9 @@ impl Restore {
         }
     }
 
-    /// Notes that a transaction has become pending. Call it after you have stored its record.
-    pub fn began_send(&self) {
+    /// Makes the next signature wait for a new report. Call it after you have stored the record of a pending transaction,
+    /// and if the signers have not recorded a report.
+    pub fn renew_witness(&self) {
         let mut state = self.state();
         state.covers_sends = state.count.saturating_add(1);
     }
@@ -598,6 +599,17 @@ mod tests {
         assert_eq!((next.resumes(IDLE, false), next.resumes(BUSY, true)), (Resume, AskToClose));
         assert_eq!((next.admit(), next.doubt(&IDLE), next.doubt(&BUSY)), (Ok(()), None, Some(Doubt::GivenUp)));
         assert!(Restore::load(newest, work(&next).unwrap()).behind().is_some(), "now the other copy is the old one");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p6_a_report_that_the_signers_have_not_recorded_allows_no_later_signature() {
+        let restore = Restore::load(empty(), Progress::default());
+        let unrecorded = work(&restore).unwrap();
+        restore.renew_witness();
+        restore.reported(unrecorded);
+        assert!(!restore.may_sign_sends().await);
+        restore.reported(work(&restore).unwrap());
+        assert!(restore.may_sign_sends().await);
     }
 
     #[test]

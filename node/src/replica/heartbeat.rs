@@ -119,6 +119,10 @@ pub(super) async fn report_progress(node: Arc<LightningNode>, heartbeat: Arc<Hea
             if let Ok(Ok(answer)) = spawn_blocking(move || signers.keep_term(request)).await {
                 // Before the report lets a client hear of a failure.
                 node.restore().saw_old_copies(answer.old_copies.unwrap_or_default());
+                // A guard that has lost commits records nothing, and may sign again after its repair.
+                if answer.progress.is_some_and(|recorded| recorded.count < progress.count) {
+                    node.restore().renew_witness();
+                }
                 break;
             }
             sleep(RETRY).await;

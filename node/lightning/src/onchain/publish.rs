@@ -129,7 +129,7 @@ impl Onchain {
             }
         }
         pending.put(locked, &self.kv);
-        self.channels.restore.began_send();
+        self.channels.restore.renew_witness();
         reserved.kept = true;
         Ok(pending)
     }
