@@ -221,7 +221,7 @@ impl Backend for Replica {
         if row.is_none() && direction == Some(Direction::Outbound) {
             row = self.reader.sent_with_hash(id).await?;
         }
-        self.must_be_current(row.as_ref())?;
+        self.must_be_current(row.as_ref()).await?;
         let is_inbound = row.as_ref().map(|row| row.direction).or(direction) == Some(Direction::Inbound);
         if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
             self.may_deny().await?;
@@ -327,7 +327,7 @@ impl Backend for Replica {
         }
         let expired = Expired::read(&*self.reader).await?;
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
-        self.must_be_current(row.as_ref())?;
+        self.must_be_current(row.as_ref()).await?;
         match &row {
             None => self.may_deny().await.and(claim.must_be_decided())?,
             // Only a payment that was restored from its receipt has neither.
@@ -395,11 +395,11 @@ impl Backend for Replica {
 
 impl Replica {
     /// A held leader does not know yet which of its open invoices lost commits have settled.
-    fn must_be_current(&self, row: Option<&holdfast_model::PaymentRow>) -> Result<(), Error> {
+    async fn must_be_current(&self, row: Option<&holdfast_model::PaymentRow>) -> Result<(), Error> {
         let is_open =
             row.is_some_and(|row| row.direction == Direction::Inbound && row.status != PaymentStatus::Succeeded);
         match self.node() {
-            Some(node) if is_open => node.restore().admit(),
+            Some(node) if is_open => node.admit().await,
             _ => Ok(()),
         }
     }
@@ -407,7 +407,7 @@ impl Replica {
     /// After a loss of commits, only a leader that is no longer held may answer "failed" or "not found".
     async fn may_deny(&self) -> Result<(), Error> {
         match self.node() {
-            Some(node) => node.restore().admit(),
+            Some(node) => node.admit().await,
             None if Restore::has_recent_loss(&*self.reader).await? => {
                 Err(Error::unavailable("the database has lost commits, so only the leader can tell: ask it"))
             }

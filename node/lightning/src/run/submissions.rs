@@ -71,7 +71,7 @@ impl LightningNode {
     pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
         self.calls.must_run()?;
         // Commits that the database has lost may have paid.
-        self.restore().admit()?;
+        self.admit().await?;
         let subject = match request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))? {
             // Older gateways send this form.
             Subject::Payments(false) => Subject::Failures(Failures {}),
