@@ -71,8 +71,11 @@ impl Onchain {
             return Ok(());
         }
         self.calls.committed().await?;
-        self.channels.restore.failed();
-        self.channels.restore.failures_witnessed().await?;
+        let restore = &self.channels.restore;
+        restore.failed();
+        restore.failures_witnessed().await?;
+        // The signers' answer may tell that the node is an old image, whose lost state has sent it.
+        restore.admit().map_err(|held| restore.doubt_refusal(held))?;
         // Only a leader of release d57b3a5 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {
@@ -128,11 +131,13 @@ impl Onchain {
         Ok(())
     }
 
-    /// Sends none of those that wait, because lost commits may have ended them.
-    pub(crate) fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>) {
+    /// Sends none of those that wait, because lost commits may have ended them. An old image has run before anybody
+    /// noticed the loss, so it may also have stopped one that those commits have sent.
+    pub(crate) fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>, was_old_image: bool) {
         let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
-        for it in open.into_iter().filter(Withdrawal::may_be_sent) {
-            self.store_withdrawal(locked, &Withdrawal { state: State::Unknown, reason: reason.into(), ..it });
+        for it in open.into_iter().filter(|it| it.may_be_sent() || was_old_image) {
+            let unknown = Withdrawal { state: State::Unknown, rule: String::new(), reason: reason.into(), ..it };
+            self.store_withdrawal(locked, &unknown);
         }
     }
 

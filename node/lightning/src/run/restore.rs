@@ -149,7 +149,8 @@ impl LightningNode {
         if let Some(indexes) = self.restore().lost_indexes() {
             skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, indexes);
         }
-        if self.restore().is_old_image() {
+        let was_old_image = self.restore().is_old_image();
+        if was_old_image {
             let [receive, change] = self.onchain.wallet.next_indexes();
             skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, [receive + LOST_ADDRESSES, change]);
         }
@@ -159,7 +160,7 @@ impl LightningNode {
         self.restore().note_undecided();
         self.payments.sending.accepted.expire_all(locked);
         self.onchain.give_up_pending(locked);
-        self.onchain.give_up_withdrawals(locked, withdrawals);
+        self.onchain.give_up_withdrawals(locked, withdrawals, was_old_image);
         // Denials were lost too.
         self.gateways.deny(Subject::All(Spending::Payments));
         self.gateways.deny(Subject::All(Spending::Withdrawals));

@@ -7,7 +7,7 @@ use holdfast_proto::{
     doubt::MayBeDone,
     error::Error,
     node::v1::{self, submit_request::Call},
-    signer::v1::{Payout, order::What},
+    signer::v1::{OldCopies, Payout, order::What},
 };
 
 use super::World;
@@ -85,6 +85,34 @@ fn p6_an_unmarked_image_is_held_by_a_withdrawal_that_it_does_not_know() {
         assert!(world.repeat_is_in_doubt() && world.ours.node.restore().may_lack_orders());
         assert_eq!(world.ours.chain.wallet.next_indexes()[0], next_address + 1000, "customers may have these");
     }
+}
+
+/// The signers tell of the image in their answer to the report of the failure.
+#[test]
+fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
+    let mut world = World::new(plan(2, Order::Right));
+    world.keep_withdrawal("payout");
+    let node = world.ours.node.clone();
+    let onchain = node.onchain.clone();
+    let request = v1::CancelWithdrawalRequest { idempotency_key: "payout".into() };
+    let cancel = world.around.bitcoind.runtime.spawn(async move { onchain.cancel_withdrawal(request).await });
+    let leader = node.clone();
+    let answer = world.call(async move {
+        while !cancel.is_finished() {
+            leader.restore().changed();
+            let progress = leader.next_progress().await;
+            leader.restore().saw_old_copies(OldCopies { serial: 1, held: false });
+            leader.restore().reported(progress);
+        }
+        cancel.await.unwrap()
+    });
+    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+
+    let listed = world.witness(async move {
+        assert!(node.accept_database_loss().await.unwrap().was_behind);
+        node.onchain.withdrawals(false).await.unwrap()
+    });
+    assert_eq!(listed[0].state(), v1::WithdrawalState::Unknown);
 }
 
 /// A backup that has the pending record is no older than the signature.
