@@ -7,7 +7,6 @@ pub mod cli;
 pub mod cluster;
 pub mod coins;
 pub mod electrum;
-pub mod expiries;
 mod lanes;
 mod last_check;
 pub mod ledger;
@@ -43,6 +42,9 @@ pub use turn::Turn;
 
 /// Enough for everything that does not wait for an outage, a block or gossip.
 pub const PROMPT: Duration = Duration::from_secs(30);
+/// The lifetime of an invoice, token or certificate that a test uses once, and then sees expire. No gate holds the clock,
+/// so this is several times what that one use takes on a busy machine.
+pub const BRIEF: Duration = Duration::from_secs(10);
 
 /// A running deployment, and its share of the machine. Most tests begin with one. It ends with a check of the ledger.
 #[derive(Debug)]

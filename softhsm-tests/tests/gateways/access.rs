@@ -1,12 +1,11 @@
 //! Who may call what, for how long, and how much.
 
-use std::{collections::BTreeMap, fs, path::Path, process::Command, time::Duration};
+use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_local::{Deployment, Gateway, Probe, web};
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
-    expiries::before_expiry,
+    BRIEF, PROMPT, Scene,
     rest::{Lines, Rest, text},
 };
 use serde_json::{Value, json};
@@ -184,11 +183,8 @@ async fn an_end_reaches_all_gateways_and_their_streams(scene: &Scene, one: &Gate
         ensure!(first["cursor"].is_string(), "{first}");
         Ok(stream)
     };
-    let subscribe_briefly = async |lifetime: Duration| {
-        let rest = Rest::with_role(other, "read", &["--expiry", &format!("{}s", lifetime.as_secs())])?;
-        Ok((subscribe(&rest).await?, rest))
-    };
-    let (expiring_stream, expiring) = before_expiry(subscribe_briefly).await?;
+    let expiring = Rest::with_role(other, "read", &["--expiry", &format!("{}s", BRIEF.as_secs())])?;
+    let expiring_stream = subscribe(&expiring).await?;
     let streams = [subscribe(&revoked).await?, expiring_stream];
     one.command(&["token", "revoke", hint.split_whitespace().last().context("no id")?]).run()?;
     for (mut stream, why) in streams.into_iter().zip(["was revoked", "has expired"]) {

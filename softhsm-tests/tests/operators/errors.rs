@@ -16,7 +16,7 @@ use holdfast_proto::{
     node::v1::NewAddressRequest,
     pki::{self, Issued},
 };
-use holdfast_softhsm_tests::{PROMPT, Scene, expiries::before_expiry};
+use holdfast_softhsm_tests::{BRIEF, PROMPT, Scene};
 
 const NO_INPUT: i32 = 66;
 const UNAVAILABLE: i32 = 69;
@@ -57,8 +57,7 @@ async fn a_misconfigured_replica_exits_with_one_clear_line() {
     let issue = |role, name, lifetime| pki::issue(authority, role, name, dir, lifetime).unwrap();
     let day = Duration::from_secs(24 * 60 * 60);
     bad.ends_as(&issue(Role::Operator, "imposter", day), CONFIG, &["operator/imposter", "role replica"]);
-    let short = async |lifetime| Ok(pki::issue(authority, Role::Replica, "late", dir, lifetime)?);
-    let short = before_expiry(short).await.unwrap();
+    let short = issue(Role::Replica, "late", BRIEF);
     // It is valid through its last second.
     until(pki::show(&short.certificate).unwrap().not_after + Duration::from_secs(1)).await;
     bad.ends_as(&short, UNAVAILABLE, &["replica-late.pem", "expired", "issue a new one"]);

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use axum::Router;
 use holdfast_local::{Deployment, Probe, ports::Port, process::Process, wait::wait_for, web};
 use holdfast_proto::{identity::Role, pki};
-use holdfast_softhsm_tests::{Scene, add_to_configuration, expiries::before_expiry, rest::Rest};
+use holdfast_softhsm_tests::{BRIEF, Scene, add_to_configuration, rest::Rest};
 use serde_json::json;
 use tokio::net::TcpListener;
 
@@ -99,21 +99,18 @@ async fn expired_certificates_are_reported_while_old_connections_still_work() ->
     finds(&scene, "certificate", &[]).await?;
     let expire = async |role, name: &str, process: &Process, configuration: &Path, health: String, status| {
         let config: toml::Table = fs::read_to_string(configuration)?.parse()?;
+        let [authority, out] = ["pki-authority", "short"].map(|folder| scene.folder().join(folder));
+        let new = pki::issue(&authority, role, name, &out, BRIEF)?;
+        for (key, file) in [("key", new.key), ("certificate", new.certificate)] {
+            fs::rename(file, config["tls"][key].as_str().unwrap())?;
+        }
         // A program ignores a new certificate that has expired already.
-        let renew = async |lifetime| {
-            let [authority, out] = ["pki-authority", "short"].map(|folder| scene.folder().join(folder));
-            let new = pki::issue(&authority, role, name, &out, lifetime)?;
-            for (key, file) in [("key", new.key), ("certificate", new.certificate)] {
-                fs::rename(file, config["tls"][key].as_str().unwrap())?;
-            }
-            let has_read = async || {
-                web::get(&health, "/readyz").await?;
-                let log = fs::read_to_string(process.log())?;
-                Ok(Probe::when(log.contains("the certificate was renewed"), (), || process.log_tail(3)))
-            };
-            wait_for(&format!("{name} to read its new certificate"), lifetime, has_read).await
+        let has_read = async || {
+            web::get(&health, "/readyz").await?;
+            let log = fs::read_to_string(process.log())?;
+            Ok(Probe::when(log.contains("the certificate was renewed"), (), || process.log_tail(3)))
         };
-        before_expiry(renew).await?;
+        wait_for(&format!("{name} to read its new certificate"), BRIEF, has_read).await?;
         let says_so = async || {
             let ready = web::get(&health, "/readyz").await?;
             Ok(Probe::when(ready.status == status && ready.body.contains("has expired"), (), || ready.body.clone()))

@@ -1,10 +1,10 @@
 //! Answers that an exchange can book: each is about the caller's own request, and a final one never changes.
 
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use holdfast_local::{Outcome, Probe};
 use holdfast_proto::node::v1;
-use holdfast_softhsm_tests::{PROMPT, Scene, expiries::before_expiry};
+use holdfast_softhsm_tests::{BRIEF, PROMPT, Scene};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 
@@ -83,18 +83,10 @@ async fn our_own_invoice_is_settled_once_on_request(scene: &Scene) {
 async fn a_payment_that_is_delayed_past_the_expiry_is_returned(scene: &Scene) {
     let (lasting, lasting_hash) = create(scene, &[]);
     let database = scene.postgres().client().await.unwrap();
-    // Alice pays no expired invoice.
-    let send = async |lifetime: Duration| {
-        let (brief, hash) = create(scene, &["--expiry", &format!("{}s", lifetime.as_secs())]);
-        let expired_at = SystemTime::now() + lifetime;
-        database.batch_execute("BEGIN; LOCK holdfast.payments").await?;
-        let sent = scene.alice().pay(&brief).await;
-        if sent.is_err() {
-            database.batch_execute("COMMIT").await?;
-        }
-        Ok((sent?, hash, expired_at))
-    };
-    let (late, brief_hash, expired_at) = before_expiry(send).await.unwrap();
+    let (brief, brief_hash) = create(scene, &["--expiry", &format!("{}s", BRIEF.as_secs())]);
+    let expired_at = SystemTime::now() + BRIEF;
+    database.batch_execute("BEGIN; LOCK holdfast.payments").await.unwrap();
+    let late = scene.alice().pay(&brief).await.unwrap();
     let in_time = scene.bob().pay(&lasting).await.unwrap();
     let both_wait = async || {
         let sql = "SELECT count(*) FROM holdfast.kv WHERE primary_namespace = 'arrivals'";
