@@ -23,8 +23,8 @@ mod traffic;
 pub use deployment::{gateway, haproxy};
 pub use neighbours::{bitcoind, counterparty, dns, moto, postgres, rapid_sync, softhsm, tor};
 pub use parts::{front, operator, replica, signer};
-use system::{distance, files};
 pub use system::{delays, host, kernel, ports, process, programs, sockets, used, wait, web};
+use system::{distance, files};
 pub use traffic::{books, crowd, load, market};
 
 pub use bitcoind::Bitcoind;
