@@ -21,6 +21,7 @@ pub mod persister;
 pub mod policy_signatures;
 pub mod queue;
 pub mod revocations;
+pub mod stored;
 mod trace;
 pub mod unrevoked;
 mod upcoming;
