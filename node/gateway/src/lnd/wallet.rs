@@ -1,6 +1,9 @@
 //! The on-chain wallet.
 
-use std::collections::{HashMap, HashSet};
+use std::{
+    collections::{HashMap, HashSet},
+    ops::RangeInclusive,
+};
 
 use bitcoin::{Address, Script, Transaction, Txid, address::NetworkUnchecked, consensus::encode::deserialize_hex};
 use holdfast_client::v1;
@@ -38,9 +41,16 @@ fn coin_choice(min_confs: i32, strategy: i32) -> Result<(), Status> {
 pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result<lnrpc::WalletBalanceResponse, Status> {
     only_account(&request.account)?;
     let balance = ask!(call, get_balance, v1::GetBalanceRequest {}).await?;
-    let (confirmed_balance, unconfirmed_balance) = (balance.onchain_confirmed_sat, balance.onchain_pending_sat);
+    let total_balance = balance.onchain_confirmed_sat.saturating_add(balance.onchain_pending_sat);
+    let mut confirmed_balance = balance.onchain_confirmed_sat;
+    if request.min_confs > 1 {
+        let coins: Vec<v1::Utxo> = ask_all!(call, list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+        let tip = call.info().await?.block_height;
+        confirmed_balance = sat_at_depth(confirmed_balance, &coins, tip, request.min_confs);
+    }
+    let unconfirmed_balance = total_balance.saturating_sub(confirmed_balance);
     Ok(lnrpc::WalletBalanceResponse {
-        total_balance: confirmed_balance.saturating_add(unconfirmed_balance),
+        total_balance,
         confirmed_balance,
         unconfirmed_balance,
         locked_balance: 0,
@@ -48,6 +58,18 @@ pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result
         account_balance: [(ACCOUNT.into(), lnrpc::WalletAccountBalance { confirmed_balance, unconfirmed_balance })]
             .into(),
     })
+}
+
+/// Returns the part of the confirmed balance that has at least `min_confs` confirmations.
+///
+/// The list of coins is newer than the balance, and also has immature mining rewards. Where the two disagree, the
+/// smaller result counts, because clients credit this money.
+fn sat_at_depth(confirmed_sat: i64, coins: &[v1::Utxo], tip: i32, min_confs: i32) -> i64 {
+    let sum = |depths: RangeInclusive<i32>| {
+        let within = coins.iter().filter(|coin| depths.contains(&confirmations(coin.block_height, tip)));
+        within.map(|coin| coin.amount_sat).fold(0, i64::saturating_add)
+    };
+    confirmed_sat.saturating_sub(sum(1..=min_confs - 1)).min(sum(min_confs..=i32::MAX)).max(0)
 }
 
 pub async fn new_address(call: Call, request: lnrpc::NewAddressRequest) -> Result<lnrpc::NewAddressResponse, Status> {
@@ -361,5 +383,14 @@ mod tests {
             told.note(&event);
             assert_eq!(told.news(all.to_vec()).into_iter().map(|it| it.txid).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn a_coin_counts_from_the_confirmation_that_the_client_asks_for() {
+        let coin = |(amount_sat, block_height)| v1::Utxo { amount_sat, block_height, ..Default::default() };
+        let coins = [(1, Some(95)), (20, Some(96)), (300, Some(100)), (4000, None)].map(coin);
+        assert_eq!([2, 5, 6, 7, i32::MAX].map(|depth| sat_at_depth(321, &coins, 100, depth)), [21, 21, 1, 0, 0]);
+        assert_eq!(sat_at_depth(821, &coins, 100, 2), 21, "a coin of the balance has been spent since");
+        assert_eq!(sat_at_depth(320, &coins, 100, 2), 20, "the oldest coin is an immature reward");
     }
 }
