@@ -171,12 +171,23 @@ pub async fn unspent_v2(
     request: walletrpc::ListUnspentRequest,
 ) -> Result<walletrpc::ListUnspentResponse, Status> {
     only_account(&request.account)?;
-    let is_open = request.min_confs == 0 && request.max_confs == 0 && !request.unconfirmed_only;
-    let utxos = coins(&call, request.min_confs, if is_open { i32::MAX } else { request.max_confs }).await?;
-    Ok(walletrpc::ListUnspentResponse { utxos })
+    Ok(walletrpc::ListUnspentResponse { utxos: coins(&call, request.min_confs, max_confs(&request)?).await? })
+}
+
+/// Unlike the older call, the wallet kit takes a `max_confs` of 0 for no limit.
+fn max_confs(request: &walletrpc::ListUnspentRequest) -> Result<i32, Status> {
+    match (request.unconfirmed_only, request.min_confs, request.max_confs) {
+        (true, 0, 0) => Ok(0),
+        (true, ..) => Err(Status::invalid_argument("min_confs and max_confs must be zero if unconfirmed_only is true")),
+        (false, _, 0) => Ok(i32::MAX),
+        (false, _, most) => Ok(most),
+    }
 }
 
 async fn coins(call: &Call, least: i32, most: i32) -> Result<Vec<lnrpc::Utxo>, Status> {
+    if least > most {
+        return Err(Status::invalid_argument("max confirmations must be >= min confirmations"));
+    }
     let request = v1::ListUtxosRequest { include_mempool: least <= 0, ..Default::default() };
     let coins = ask_all!(call, list_utxos, utxos, request).await?;
     let tip = call.info().await?.block_height;
@@ -392,5 +403,21 @@ mod tests {
         assert_eq!([2, 5, 6, 7, i32::MAX].map(|depth| sat_at_depth(321, &coins, 100, depth)), [21, 21, 1, 0, 0]);
         assert_eq!(sat_at_depth(821, &coins, 100, 2), 21, "a coin of the balance has been spent since");
         assert_eq!(sat_at_depth(320, &coins, 100, 2), 20, "the oldest coin is an immature reward");
+    }
+
+    #[test]
+    fn the_wallet_kit_lists_coins_of_any_age_unless_it_gets_a_limit() {
+        for (unconfirmed_only, min_confs, given, expected) in [
+            (false, 0, 0, Some(i32::MAX)),
+            (false, 1, 0, Some(i32::MAX)),
+            (false, 1, 6, Some(6)),
+            (true, 0, 0, Some(0)),
+            (true, 0, 6, None),
+            (true, 1, 0, None),
+        ] {
+            let request =
+                walletrpc::ListUnspentRequest { unconfirmed_only, min_confs, max_confs: given, ..Default::default() };
+            assert_eq!(max_confs(&request).ok(), expected, "{request:?}");
+        }
     }
 }
