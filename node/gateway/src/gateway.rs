@@ -2,12 +2,16 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
+use bitcoin::Network;
 use futures::FutureExt;
 use holdfast_client::{Answer, Error, Failure, Node, Patience, Replicas, v1};
 use holdfast_lookup::Lookups;
 use holdfast_proto::{encoded::Raw, node};
 use hyper::{body::Bytes, http::uri::PathAndQuery};
-use tokio::{sync::Mutex, time::Instant};
+use tokio::{
+    sync::{Mutex, OnceCell},
+    time::Instant,
+};
 use tokio_util::sync::CancellationToken;
 use tonic::{Code, Request, Response, Status, client::Grpc};
 
@@ -47,6 +51,8 @@ pub struct Gateway {
     pub polled_peers: Polled<Vec<v1::Peer>>,
     pub polled_ledger: Polled<v1::CheckLedgerResponse>,
     pub short_ids: Polled<ShortIds>,
+    /// The node's network, once the pins or a leader have named it.
+    pub network: OnceCell<Network>,
 }
 
 impl Gateway {
@@ -60,6 +66,7 @@ impl Gateway {
     ) -> Self {
         Self {
             node: Node::new(replicas.clone(), patience).pinned(receiving.as_ref().map(|it| &it.pins)),
+            network: OnceCell::new_with(receiving.as_ref().map(|it| it.pins.network())),
             receiving,
             lookups,
             feed: Feed::new(replicas, patience),

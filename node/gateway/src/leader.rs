@@ -3,9 +3,10 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bitcoin::Network;
 use futures::FutureExt;
 use holdfast_client::{Error, v1};
-use holdfast_proto::{Message, for_each_node_call};
+use holdfast_proto::{Message, for_each_node_call, node::Word};
 use hyper::body::Bytes;
 use tonic::Status;
 
@@ -116,6 +117,15 @@ impl Call {
 
 /// Answers that all clients share.
 impl Call {
+    /// Returns the node's network. Only the first call can need a leader.
+    pub async fn network(&self) -> Result<Network, Status> {
+        let ask = || async {
+            let named = self.for_all().info().await?.network();
+            named.word().parse::<Network>().map_err(|error| Status::internal(error.to_string()))
+        };
+        self.gateway.network.get_or_try_init(ask).await.copied()
+    }
+
     pub async fn polled_info(&self) -> Result<Arc<v1::GetInfoResponse>, Status> {
         self.gateway.polled_info.get(POLL / 2, self.for_all().info()).await
     }

@@ -2,14 +2,17 @@
 
 use std::time::{Duration, SystemTime};
 
-use bitcoin::hashes::{Hash, sha256};
+use bitcoin::{
+    Network,
+    hashes::{Hash, sha256},
+};
 use holdfast_client::{
     orders::payee::Payee,
     v1::{self, PaymentDirection::Inbound, PaymentStatus},
 };
 use holdfast_proto::node::{count, signed};
 use lightning::chain::channelmonitor::HTLC_FAIL_BACK_BUFFER;
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, SignedRawBolt11Invoice};
+use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency, SignedRawBolt11Invoice};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -255,8 +258,20 @@ pub async fn subscribe_single(
     }
 }
 
-pub async fn decode(_: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayReq, Status> {
-    Ok(pay_req(&parse(&request.pay_req)?))
+/// Clients check a customer's invoice with this call, so it refuses one of another network.
+pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayReq, Status> {
+    let invoice = parse(&request.pay_req)?;
+    let (currency, name) = match call.network().await? {
+        Network::Bitcoin => (Currency::Bitcoin, "mainnet"),
+        Network::Testnet => (Currency::BitcoinTestnet, "testnet3"),
+        Network::Testnet4 => (Currency::BitcoinTestnet, "testnet4"),
+        Network::Signet => (Currency::Signet, "signet"),
+        Network::Regtest => (Currency::Regtest, "regtest"),
+    };
+    if invoice.currency() != currency {
+        return Err(Status::invalid_argument(format!("invoice not for current active network '{name}'")));
+    }
+    Ok(pay_req(&invoice))
 }
 
 pub fn parse(text: &str) -> Result<Bolt11Invoice, Status> {
