@@ -24,6 +24,28 @@ pub fn status(status: Status) -> Status {
     Status::new(code, status.message())
 }
 
+/// Gives LND's text to the wallet's refusal of an amount. Every other error stays as it is, and so does each code.
+///
+/// The node reports all of these as a misuse of `amount_sat`, so only its explanation tells them apart.
+pub fn of_withdrawal(status: Status) -> Status {
+    let Error::Misuse { field, why } = Error::from(status.clone()) else { return status };
+    if field != "amount_sat" {
+        return status;
+    }
+    let text = if why.contains("the coins that may be spent have only") {
+        // ln-service compares the whole text, so the explanation cannot follow it.
+        tracing::info!(why, "the wallet lacks the money for a withdrawal");
+        "insufficient funds available to construct transaction".to_owned()
+    } else if why.contains("below the dust limit") {
+        format!("transaction output is dust: the amount {why}")
+    } else if why.starts_with("it would leave") {
+        format!("reserved wallet balance invalidated: {why}")
+    } else {
+        return status;
+    };
+    Status::new(status.code(), text)
+}
+
 /// Refuses the first of these fields that is set.
 pub fn refuse(fields: &[(&str, bool)]) -> Result<(), Status> {
     match fields.iter().find(|(_, is_set)| *is_set) {
@@ -34,6 +56,8 @@ pub fn refuse(fields: &[(&str, bool)]) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::{doubt::MayBeDone, node};
+
     use super::*;
     use crate::gateway::misuse;
 
@@ -41,5 +65,20 @@ mod tests {
     fn the_wrong_field_gets_lnds_name_and_quoted_text_stays() {
         assert_eq!(status(misuse("retry_for", "is too long")).message(), "timeout_seconds: is too long");
         assert_eq!(status(misuse("label", "is `retry_for: 1`")).message(), "label: is `retry_for: 1`");
+    }
+
+    #[test]
+    fn only_a_certain_refusal_of_an_amount_gets_lnds_text() {
+        let why = "needs 9sat with the fee, but the coins that may be spent have only 5sat";
+        let refusal = status(of_withdrawal(misuse("amount_sat", why)));
+        assert_eq!(refusal.code(), Code::InvalidArgument);
+        assert_eq!(refusal.message(), "insufficient funds available to construct transaction");
+
+        // A client refunds after LND's text, and a withdrawal that is in doubt can quote the wallet.
+        let doubt = node::status(MayBeDone::new("database-behind", format!("amount_sat: {why}")).into());
+        for other in [doubt, Status::unknown(why), misuse("label", why), misuse("amount_sat", "is negative")] {
+            let kept = of_withdrawal(other.clone());
+            assert_eq!((kept.code(), kept.message()), (other.code(), other.message()));
+        }
     }
 }

@@ -12,7 +12,7 @@ use tonic::Status;
 
 use super::{
     convert::{fee_rate, outpoint, outpoint_text, seconds, unsigned},
-    errors::refuse,
+    errors::{of_withdrawal, refuse},
     proto::{
         lnrpc::{self, AddressType, OutputScriptType},
         walletrpc,
@@ -113,7 +113,8 @@ pub async fn send_coins(call: Call, request: lnrpc::SendCoinsRequest) -> Result<
         label,
         ..Default::default()
     };
-    Ok(lnrpc::SendCoinsResponse { txid: call.send_coins(request, RateFrom::of_target(target_conf)).await?.txid })
+    let sent = call.send_coins(request, RateFrom::of_target(target_conf)).await.map_err(of_withdrawal)?;
+    Ok(lnrpc::SendCoinsResponse { txid: sent.txid })
 }
 
 pub async fn send_many(call: Call, request: lnrpc::SendManyRequest) -> Result<lnrpc::SendManyResponse, Status> {
@@ -138,7 +139,8 @@ pub async fn send_many(call: Call, request: lnrpc::SendManyRequest) -> Result<ln
         label,
         ..Default::default()
     };
-    Ok(lnrpc::SendManyResponse { txid: call.send_coins(request, RateFrom::of_target(target_conf)).await?.txid })
+    let sent = call.send_coins(request, RateFrom::of_target(target_conf)).await.map_err(of_withdrawal)?;
+    Ok(lnrpc::SendManyResponse { txid: sent.txid })
 }
 
 pub async fn estimate_fee(
@@ -152,7 +154,7 @@ pub async fn estimate_fee(
         confirm_blocks: (request.target_conf != 0).then_some(request.target_conf.min(1008)),
         utxos: request.inputs.iter().map(outpoint_text).collect(),
     };
-    let quote = ask!(call, quote_fee, request).await?;
+    let quote = ask!(call, quote_fee, request).await.map_err(of_withdrawal)?;
     let rate = quote.fee_rate_sat_per_vb.ceil() as i64;
     Ok(lnrpc::EstimateFeeResponse { fee_sat: quote.fee_sat, feerate_sat_per_byte: rate, sat_per_vbyte: unsigned(rate) })
 }
