@@ -10,6 +10,7 @@ use tonic::Status;
 
 use super::{
     convert::{bytes, chan_id, channel_point, outpoint, unsigned},
+    graph,
     proto::lnrpc::{
         self, Initiator,
         channel_close_summary::ClosureType,
@@ -26,6 +27,8 @@ use crate::{
 const ANCHOR_SAT: i64 = 330;
 /// Our commitments have no smaller output for a balance.
 const DUST_SAT: i64 = 354;
+/// LND lists this text as the alias of a peer that has announced none.
+const NO_ALIAS: &str = "unable to lookup peer alias: alias for node not found";
 
 /// Whether LND would list it. A closing channel stays in that list until its closing transaction exists.
 pub fn is_open(channel: &v1::Channel) -> bool {
@@ -121,7 +124,8 @@ fn in_flight_msat(channel: &v1::Channel, inbound: bool) -> i64 {
 }
 
 pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnrpc::ListChannelsResponse, Status> {
-    let lnrpc::ListChannelsRequest { active_only, inactive_only, public_only, private_only, peer, .. } = request;
+    let lnrpc::ListChannelsRequest { active_only, inactive_only, public_only, private_only, peer, peer_alias_lookup } =
+        request;
     let is_wanted = |channel: &&v1::Channel| {
         let is_excluded = if channel.usable { inactive_only } else { active_only }
             || if channel.announced { private_only } else { public_only };
@@ -129,7 +133,15 @@ pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnr
     };
     let request = v1::ListChannelsRequest { include_totals: true, ..Default::default() };
     let all = ask_all!(call.quickly(), list_channels, channels, request).await?;
-    Ok(lnrpc::ListChannelsResponse { channels: all.iter().filter(is_wanted).map(channel).collect() })
+    let mut channels: Vec<_> = all.iter().filter(is_wanted).map(channel).collect();
+    if peer_alias_lookup {
+        let peers = channels.iter().map(|it| it.remote_pubkey.clone()).collect();
+        let aliases = graph::aliases(&call, peers).await?;
+        for listed in &mut channels {
+            listed.peer_alias = aliases.get(&listed.remote_pubkey).map_or(NO_ALIAS, String::as_str).to_owned();
+        }
+    }
+    Ok(lnrpc::ListChannelsResponse { channels })
 }
 
 pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnrpc::PendingChannelsResponse, Status> {

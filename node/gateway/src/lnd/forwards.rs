@@ -11,6 +11,7 @@ use tonic::Status;
 use super::{
     channels::is_open,
     convert::{chan_id, nanoseconds, seconds, timestamp, unsigned},
+    graph,
     proto::{
         lnrpc,
         routerrpc::{self, htlc_event},
@@ -74,8 +75,27 @@ pub async fn history(
         period.page_token = page.next_page_token;
     }
     forwarding_events.truncate(most);
+    if request.peer_alias_lookup {
+        add_aliases(&call, &mut forwarding_events).await?;
+    }
     let last_offset_index = request.index_offset.saturating_add(unsigned(forwarding_events.len()));
     Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index })
+}
+
+async fn add_aliases(call: &Call, events: &mut [lnrpc::ForwardingEvent]) -> Result<(), Status> {
+    let used: HashSet<u64> = events.iter().flat_map(|it| [it.chan_id_in, it.chan_id_out]).collect();
+    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+    let mut peers: HashMap<u64, String> =
+        open.into_iter().chain(closed).map(|it| (chan_id(&it.short_channel_id), it.counterparty)).collect();
+    // All channels without a short id share the 0.
+    peers.retain(|id, _| *id != 0 && used.contains(id));
+    let aliases = graph::aliases(call, peers.values().cloned().collect()).await?;
+    let alias = |id: u64| peers.get(&id).and_then(|peer| aliases.get(peer)).cloned().unwrap_or_default();
+    for event in events {
+        event.peer_alias_in = alias(event.chan_id_in);
+        event.peer_alias_out = alias(event.chan_id_out);
+    }
+    Ok(())
 }
 
 /// The node knows only the forwards that have succeeded. Each becomes two events, with its cursor as the id of its HTLCs.

@@ -1,7 +1,7 @@
 //! The public network.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -17,7 +17,11 @@ use super::{
     errors::refuse,
     proto::lnrpc,
 };
-use crate::{gateway::Call, leader::ask, methods::Answers};
+use crate::{
+    gateway::Call,
+    leader::{ask, ask_all},
+    methods::Answers,
+};
 
 /// The last reading of the graph, which all clients share. Their number then does not matter to the leader.
 static SHARED: Mutex<Option<Arc<Reading>>> = Mutex::const_new(None);
@@ -140,6 +144,23 @@ pub async fn node(call: Call, request: lnrpc::NodeInfoRequest) -> Result<lnrpc::
         total_capacity: channels.iter().map(|channel| channel.capacity).sum(),
         channels: if request.include_channels { channels } else { vec![] },
     })
+}
+
+/// Returns the aliases of those of these nodes that have announced one, by node id.
+pub async fn aliases(call: &Call, mut node_ids: BTreeSet<String>) -> Result<HashMap<String, String>, Status> {
+    // One list has most of them. It lacks former peers, and absent ones without an address.
+    let peers: Vec<v1::Peer> = ask_all!(call, list_peers, peers, v1::ListPeersRequest::default()).await?;
+    let wanted = peers.into_iter().filter(|peer| node_ids.remove(&peer.node_id));
+    let mut aliases: HashMap<_, _> = wanted.map(|peer| (peer.node_id, peer.alias)).collect();
+    for node_id in node_ids {
+        let request = v1::DescribeGraphRequest { page_size: 1, node_id, ..Default::default() };
+        match ask!(call, describe_graph, request).await {
+            Err(status) if status.code() == Code::NotFound => {}
+            page => aliases.extend(page?.nodes.into_iter().map(|node| (node.node_id, node.alias))),
+        }
+    }
+    aliases.retain(|_, alias| !alias.is_empty());
+    Ok(aliases)
 }
 
 fn vertex(node: v1::GraphNode) -> lnrpc::LightningNode {
