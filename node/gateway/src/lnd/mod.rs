@@ -9,6 +9,8 @@ mod backups;
 mod channels;
 mod convert;
 mod errors;
+#[cfg(test)]
+mod fields;
 mod forwards;
 mod fundings;
 mod graph;
