@@ -9,6 +9,7 @@ mod grpc;
 mod hijacked;
 mod history;
 mod inquiries;
+mod lnd_fields;
 mod long_lists;
 mod moving_in;
 mod node_calls;

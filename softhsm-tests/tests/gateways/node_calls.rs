@@ -22,7 +22,7 @@ use ldk_node::{
 };
 use serde_json::{Value, json};
 
-use crate::gateways::secret;
+use crate::gateways::{lnd_fields, secret};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> {
@@ -37,6 +37,10 @@ async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> 
     a_payment_leaves_through_its_first_channel(&scene, &rest).await?;
     super::routes::clients_choose_their_routes(&scene, &gateway).await?;
     one_transaction_pays_many(&scene, &rest).await?;
+    lnd_fields::young_coins_count_as_unconfirmed(&rest).await?;
+    lnd_fields::refused_withdrawals_get_lnds_words(&scene, &rest).await?;
+    lnd_fields::only_invoices_of_our_network_are_decoded(&rest).await?;
+    lnd_fields::channels_have_aliases_on_request(&scene, &rest).await?;
     refused_channels_get_lnds_words(&scene, &rest).await?;
     the_export_adds_up(&scene).await?;
     a_closed_channel_is_listed(&scene, &rest).await?;
