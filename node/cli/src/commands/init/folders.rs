@@ -271,7 +271,9 @@ impl<'a> Folders<'a> {
     fn operator(&mut self, host: &str, program: &str, name: &str, mut settings: Table) -> Result<(), Failure> {
         settings.extend(self.description.protections(program));
         settings.extend(self.certificate(host, program, (Role::Operator, name))?);
-        self.configuration(host, program, &settings, &[]);
+        // Only `holdfast-signer revoke` shuts out a stolen certificate at once, and people run that on their own computers.
+        let packages: &[&str] = if program == "cli" { &["holdfast-signer"] } else { &[] };
+        self.configuration(host, program, &settings, packages);
         Ok(())
     }
 

@@ -336,6 +336,19 @@ fn both_databases_are_complete_before_a_program_on_their_machines_starts() {
 }
 
 #[test]
+fn an_operator_installs_the_package_that_revokes_a_certificate() {
+    let output = init(&tempfile::tempdir().unwrap(), EXAMPLE).unwrap();
+    let packages = |host: &str| {
+        let mut steps = output.json["machines"].as_array().unwrap().iter();
+        let step = steps.find(|step| step["folder"].as_str().unwrap().ends_with(host)).unwrap();
+        step["commands"][0].as_str().unwrap()
+    };
+    assert_eq!(packages("operator-admin"), "sudo apt install ./holdfast_*.deb ./holdfast-signer_*.deb");
+    // This machine has the monitor, which is an operator too, but no person.
+    assert_eq!(packages("shop-1.example"), "sudo apt install ./holdfast_*.deb ./holdfast-gateway_*.deb");
+}
+
+#[test]
 fn a_second_run_keeps_the_pins_of_each_program_that_remains() {
     let folder = tempfile::tempdir().unwrap();
     let description = format!("version = 2\noperators = ['ann', 'ben']\n{ONE_MACHINE}");
