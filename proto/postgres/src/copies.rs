@@ -29,7 +29,11 @@ pub struct Durability {
 
 impl Durability {
     /// Returns one row on a primary, and none on a standby.
-    pub const QUERY: &str = "SELECT current_setting('fsync') = 'on', current_setting('synchronous_standby_names') <> ''
+    ///
+    /// Aurora commits to a storage service of its own, and has no parameter for `fsync`, so the value says nothing there.
+    /// Other providers copy a disk, which holds only what Postgres has flushed, so [`Copies::Managed`] still needs `fsync`.
+    pub const QUERY: &str = "SELECT current_setting('fsync') = 'on' OR to_regproc('aurora_version') IS NOT NULL,
+            current_setting('synchronous_standby_names') <> ''
         WHERE NOT pg_is_in_recovery()";
 
     pub fn of(row: &Row) -> Result<Self, Failure> {

@@ -63,11 +63,17 @@ async fn p2_a_reload_cannot_lower_synchronous_commit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_hides_its_log_serves_the_node() {
     let server = Server::quick().await;
+    let managed = PgConfig { copies: Some(Copies::Managed), ..server.config() };
+    let reader = PgReader::new(managed.clone());
+    let why = reader.durability().await.unwrap().lack(Copies::Managed, "postgres").unwrap();
+    assert!(why.contains("fsync"), "only Aurora keeps a commit without fsync: {why}");
+
     let aurora = "ALTER FUNCTION pg_catalog.pg_current_wal_lsn RENAME TO hidden;
         CREATE FUNCTION pg_catalog.pg_current_wal_lsn() RETURNS pg_lsn LANGUAGE plpgsql AS $$ BEGIN RAISE 'no'; END $$;
         CREATE FUNCTION pg_catalog.aurora_version() RETURNS text RETURN '15.4.0'";
     server.admin().await.batch_execute(aurora).await.unwrap();
-    let (_leadership, store) = open(&server.config()).await;
+    assert_eq!(reader.durability().await.unwrap().lack(Copies::Managed, "postgres"), None);
+    let (_leadership, store) = open(&managed).await;
     store.commit(&Batch::default()).await.unwrap();
     assert_eq!(PgReader::new(server.config()).leadership(0).await.unwrap().term, 1);
     let config = server.config();
