@@ -112,6 +112,13 @@ if ! grep -q '^# Written by .holdfast init' "$work/files/signer.toml" &&
   die 78 "$stack is a new stack, and needs a loss bound and roles: let 'holdfast init' write its folder, as in docs/how-to/aws.md"
 fi
 
+# The archive names a version of each secret, so that the instances of a rollback get the secrets that worked before. A
+# version's id is a hash of its value. Every instance reads the ids, so a signer's key keeps them from revealing a password.
+for file in "$work"/secrets/*; do
+  cat "$work/secrets/signer-1" "$file" | sha256sum | cut -d ' ' -f 1 |
+    install -m 0644 /dev/stdin "$work/files/${file##*/}.version"
+done
+
 # The same files give the same checksum, which replaces no instance.
 (cd "$work/files" && tar --create --file ../files.tar --mtime=@0 --owner=0 --group=0 --numeric-owner -- *)
 checksum=$(sha256sum <"$work/files.tar" | cut -d ' ' -f 1)
@@ -119,10 +126,12 @@ aws s3 cp --only-show-errors "$work/files.tar" "s3://$bucket/holdfast/$checksum.
 
 for file in "$work"/secrets/*; do
   name=$stack/${file##*/}
+  version=(--client-request-token "$(cat "$work/files/${file##*/}.version")" --secret-string "file://$file")
   if aws secretsmanager describe-secret --secret-id "$name" >/dev/null 2>&1; then
-    aws secretsmanager put-secret-value --secret-id "$name" --secret-string "file://$file"
+    # A label of our own leaves AWSCURRENT where it is, because the archives of version 0.7 read that.
+    aws secretsmanager put-secret-value --secret-id "$name" --version-stages uploaded "${version[@]}"
   else
-    aws secretsmanager create-secret --name "$name" --secret-string "file://$file"
+    aws secretsmanager create-secret --name "$name" "${version[@]}"
   fi >/dev/null
 done
 echo "$checksum"

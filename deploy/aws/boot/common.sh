@@ -32,7 +32,10 @@ signal() {
 
 apt_install() { apt-get -o DPkg::Lock::Timeout=300 -o DPkg::Use-Pty=0 install -qq --no-install-recommends "$@"; }
 
-secret() { aws secretsmanager get-secret-value --secret-id "$1" --query SecretString --output text; }
+secret() { aws secretsmanager get-secret-value --secret-id "$@" --query SecretString --output text; }
+
+# uploaded_secret NAME: prints a secret of upload.sh, in the version that belongs to this archive.
+uploaded_secret() { [ -e "$1.version" ] && secret "$STACK/$1" --version-id "$(cat "$1.version")"; }
 
 # private FILE: writes standard input to a file that only the program can read.
 private() { install -m 0600 -o "$program" -g "$program" /dev/stdin "$1"; }
@@ -40,7 +43,7 @@ private() { install -m 0600 -o "$program" -g "$program" /dev/stdin "$1"; }
 # certificate NAME: splits the secret of upload.sh into certificate and key.
 certificate() {
   local both key='/-BEGIN .*PRIVATE KEY-/,/-END .*PRIVATE KEY-/'
-  both=$(secret "$STACK/$1")
+  both=$(uploaded_secret "$1")
   printf '%s\n' "$both" | sed "${key}d" >/etc/holdfast/tls.pem
   printf '%s\n' "$both" | sed -n "${key}p" | private /etc/holdfast/tls.key
 }

@@ -7,7 +7,7 @@ set -euo pipefail
 begin ReplicaGroup holdfast-node
 certificate replica
 database_password "$NODE_SECRET" /etc/holdfast/postgres.password "$NODE_HOST" holdfast holdfast
-secret "$STACK/bitcoind" | private /etc/holdfast/bitcoind.password
+uploaded_secret bitcoind | private /etc/holdfast/bitcoind.password
 # LND does not redial a host name. A Network Load Balancer keeps its addresses.
 addresses=${ANNOUNCE:-$(getent ahostsv4 "$PEER_BALANCER" | cut -d ' ' -f 1 | sort --unique)} ||
   fail "$PEER_BALANCER has no address: check the VPC's DNS, or set the parameter Announce"

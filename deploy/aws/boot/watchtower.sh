@@ -8,7 +8,7 @@ configure_watchtower() {
     return
   fi
   # Not a systemd credential, because commands such as `reserve withdraw` need the login too.
-  secret "$STACK/watchtower" | private /etc/holdfast/watchtower.login ||
+  uploaded_secret watchtower | private /etc/holdfast/watchtower.login ||
     fail "cannot read the secret $STACK/watchtower: put watchtower.login into the folder, and run upload.sh"
 }
 
