@@ -57,7 +57,8 @@ signer pins >/etc/holdfast/pins.toml
 start 9912
 
 if ! await_watchtower 9912; then
-  [ "$seeds" != 0 ] || unready "cannot act as a watchtower"
+  # A seed does not show that the node has run, because a failed creation leaves one behind. The first leader's term does.
+  if has_metric 9912 'holdfast_signer_newest_term 0'; then unready "cannot act as a watchtower"; fi
   # A running node needs this signer anyway.
   echo "warning: the watchtower cannot act, so a loss bound may not hold: 'holdfast doctor' says why" >&2
 fi

@@ -17,9 +17,11 @@ configure_watchtower() {
 await_watchtower() {
   [ -n "${WATCHTOWER_HOST:-}" ] || return 0
   local deadline=$((SECONDS + 180))
-  until curl --fail --silent --max-time 5 "http://127.0.0.1:$1/metrics" |
-    grep -x 'holdfast_signer_watchtower_up 1' >/dev/null; do
+  until has_metric "$1" 'holdfast_signer_watchtower_up 1'; do
     [ "$SECONDS" -lt "$deadline" ] || return 1
     sleep 1
   done
 }
+
+# has_metric PORT LINE: succeeds if the signer's metrics have that line.
+has_metric() { curl --fail --silent --max-time 5 "http://127.0.0.1:$1/metrics" | grep -x "$2" >/dev/null; }
