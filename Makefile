@@ -45,7 +45,7 @@
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair; RESTARTS=30, THREADS=3
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; SEED=n; ONLY=name chooses some; one on each core, or JOBS=n at once
-#   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit
+#   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit; aws-test takes ONLY=new, failures or upgrade
 #   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=short, dhcp or firmware runs a part; OPTIMIZE=no
 #   make layout-test  follow high-availability.md with a container for each machine, lose each, and rotate; as root; ONLY=short does not rotate
 #   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root

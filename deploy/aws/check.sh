@@ -3,8 +3,8 @@
 # check.sh PROGRAMS   also packages the programs in that folder, creates node.yaml in moto, and starts its instances as
 #                     containers. Needs root.
 #
-# With the folders OLD_PROGRAMS and OLD_SOURCES, it also upgrades a second stack from that release. ONLY=new or
-# ONLY=upgrade runs one of the two.
+# A second stack fails its creation and an update. With the folders OLD_PROGRAMS and OLD_SOURCES, a third is upgraded from
+# that release. ONLY=new, ONLY=failures or ONLY=upgrade runs one of the three.
 set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
@@ -16,7 +16,7 @@ die() { # die <exit code> <message>
 }
 
 [ $# -eq 1 ] || die 64 "pass 'lint', or the folder of the programs"
-[[ ${ONLY:-new} =~ ^(new|upgrade)$ ]] || die 64 "there is no story '$ONLY': set ONLY to new or upgrade"
+[[ ${ONLY:-new} =~ ^(new|failures|upgrade)$ ]] || die 64 "there is no story '$ONLY': set ONLY to new, failures or upgrade"
 [[ ${ONLY:-} != upgrade || -n ${OLD_PROGRAMS:-} ]] || die 64 "an upgrade needs an earlier release: pass FROM=commit to make"
 tools=$(dirname "$("$scripts/moto.sh")")
 export AWS_EC2_METADATA_DISABLED=true PYTHONDONTWRITEBYTECODE=1
@@ -41,7 +41,7 @@ work=$(mktemp -d /var/tmp/holdfast-aws.XXXXXX)
 cgroup=$(findmnt --noheadings --first-only --types cgroup2 --output TARGET)/${work##*/}
 trap 'rm -rf "$work"; [ ! -d "$cgroup" ] || find "$cgroup" -depth -type d -delete' EXIT
 
-stories=${ONLY:-new${OLD_PROGRAMS:+ upgrade}}
+stories=${ONLY:-new failures${OLD_PROGRAMS:+ upgrade}}
 "$here/../release/debs.sh" "$1" "$work/new-packages" >/dev/null
 for story in $stories; do
   shared=$work/$story/shared

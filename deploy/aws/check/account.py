@@ -17,6 +17,7 @@ import services
 from cloud import (
     ADMINISTRATOR,
     REGION,
+    SECRETS,
     STACK,
     Cloud,
     physical,
@@ -46,6 +47,16 @@ MISSING = {
     *("approvers-unset", "operator-roles", "pins-unset", "gateway-uncapped"),
     *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement"),
 }
+# The boot scripts measure their deadlines with Bash's SECONDS, and inherit this function.
+FAST_FORWARD = """
+sleep() {{
+  command sleep "$@"
+  if [ "${{FUNCNAME[1]}}" = {caller} ] && journalctl --unit 'holdfast-*' | grep '{message}' >/dev/null; then
+    SECONDS=$((SECONDS + 3600))
+  fi
+}}
+export -f sleep
+"""
 STARTED = time.monotonic()
 
 
@@ -255,8 +266,11 @@ class Account:
         templates = {physical(name): each for name, each in resources("EC2::LaunchTemplate").items()}
         return templates[launched[resource]["LaunchTemplate"]["LaunchTemplateId"]]["LaunchTemplateData"]
 
-    def launch(self, resource: str, fails_with: str = "", warns: str = "") -> Machine:
-        """Runs the resource's user data on an empty disk, with its role, and checks its signal."""
+    def launch(self, resource: str, fails_with: str = "", warns: str = "", waits_in_vain: str = "") -> Machine:
+        """Runs the resource's user data on an empty disk, with its role, and checks its signal.
+
+        Once the program has logged `waits_in_vain`, the script's minutes of waiting for it pass at once.
+        """
         data, address = self.launch_data(resource), self.unused[resource].pop(0)
         profiles = {physical(name): each for name, each in resources("IAM::InstanceProfile").items()}
         roles = profiles[data["IamInstanceProfile"]["Name"]]["Roles"]
@@ -265,13 +279,17 @@ class Account:
         script = base64.b64decode(data["UserData"]).decode()
         assert len(script) <= 16384 and "${" not in script, script
         machine.write("/root/user-data", script)
-        done = machine.shell("chmod +x /root/user-data; /root/user-data 2>&1", check=False)
+        # A signer gets ready without its bitcoind, so only its second wait is in vain.
+        caller = "await_watchtower" if resource.startswith("Signer") else "start"
+        clock = FAST_FORWARD.format(caller=caller, message=waits_in_vain) if waits_in_vain else ""
+        done = machine.shell(f"{clock}chmod +x /root/user-data; /root/user-data 2>&1", check=False)
         assert (done.returncode != 0) == bool(fails_with) and fails_with in done.stdout, done.stdout
         assert warns in done.stdout, done.stdout
         assert self.cloud.signals[machine.name] == (resource, "FAILURE" if fails_with else "SUCCESS"), done.stdout
         assert not [value for value in self.secrets() if value in done.stdout], "the console shows a secret"
         if fails_with:
-            assert not (machine.disk / "var/lib/holdfast-signer/seed.sealed").exists()
+            # Only a signer that has started has a seed.
+            assert waits_in_vain or not (machine.disk / "var/lib/holdfast-signer/seed.sealed").exists()
             machine.power_off()
             return machine
         assert machine.shell("systemctl is-active holdfast-unfinished.timer", check=False).returncode != 0
@@ -290,9 +308,8 @@ class Account:
         self.running = {name: [it for it in each if it not in machines] for name, each in self.running.items()}
 
     def secrets(self) -> list[str]:
-        manager = self.client("secretsmanager")
-        listed = manager.list_secrets()["SecretList"]
-        return [manager.get_secret_value(SecretId=each["ARN"])["SecretString"] for each in listed]
+        """The values of all versions of all secrets."""
+        return [version["secret_string"] for secret in SECRETS.secrets.values() for version in secret.versions.values()]
 
     def holdfast(self, command: str) -> Any:
         """The command's answer, or None."""

@@ -1,9 +1,10 @@
-"""main.py WORK ROOT BITCOIND new|upgrade: runs the steps of one story against moto. check.sh starts it."""
+"""main.py WORK ROOT BITCOIND new|failures|upgrade: runs the steps of one story against moto. check.sh starts it."""
 
 import signal
 import sys
 from pathlib import Path
 
+import failures
 import story
 import upgrade
 from account import Account
@@ -15,7 +16,7 @@ def main() -> None:
     work, root, bitcoind, name = sys.argv[1:]
     account = Account(Path(work, name), Path(root), Path(bitcoind))
     try:
-        for step in {"new": story.STEPS, "upgrade": upgrade.STEPS}[name]:
+        for step in {"new": story.STEPS, "failures": failures.STEPS, "upgrade": upgrade.STEPS}[name]:
             step(account)
     except AssertionError:
         for machine in account.network.machines:

@@ -1,10 +1,8 @@
 """Creates a stack with an earlier release and its page, and upgrades it by today's page. Two updates fail on the way."""
 
 from account import SOURCES, Account, node_id, passed
-from cloud import set_template, stack
 from machines import Machine, until
-
-UPDATE = "--parameter-overrides Checksum="
+from update import Update
 
 
 def create_the_old_stack(account: Account) -> None:
@@ -81,28 +79,6 @@ def upgrade(account: Account) -> None:
     assert account.holdfast("info")["node_id"] == account.node_id
     assert "rolled-back" in str(account.holdfast("invoice list"))
     passed("the next update succeeds, and the node keeps its data and its settings")
-
-
-class Update:
-    """Does what CloudFormation does with the instances: the old ones run until the update is complete."""
-
-    def __init__(self, account: Account) -> None:
-        self.account = account
-        self.template = stack().template
-        self.parameters = dict(stack().resource_map.input_parameters)
-        self.names = dict(account.network.names)
-        self.old = account.instances()
-        account.follow(UPDATE)
-
-    def roll_back(self) -> None:
-        set_template(self.template, self.parameters)
-        self.account.apply_firewalls()
-        for name, address in self.names.items():
-            self.account.network.name(name, address)
-        self.account.terminate(*(each for each in self.account.instances() if each not in self.old))
-
-    def complete(self) -> None:
-        self.account.terminate(*self.old)
 
 
 def invoice(account: Account, description: str) -> None:
