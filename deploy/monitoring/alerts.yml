@@ -5,6 +5,9 @@
 # node per Prometheus. If yours monitors several, give each a label in the scrape configuration, and add a matcher for it
 # to the rules.
 #
+# The annotation `runbook` names the heading with the remedy, and every alert that pages has one. The package `holdfast`
+# installs these pages under /usr/share/holdfast.
+#
 # A hijacked replica can export any name and any value, but Prometheus sets the label `job`. So each rule about the signers
 # selects their job, and no alert about a hijacked replica depends on a replica's metrics.
 groups:
@@ -16,8 +19,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No replica leads
-          description: >-
-            Payments pause, and those in flight have deadlines. /readyz of each replica says what it waits for.
+          description: Payments pause, and those in flight have deadlines.
+          runbook: docs/how-to/alerts.md#no-replica-leads
       - alert: HoldfastTwoLead
         expr: sum(holdfast_leading) > 1
         for: 1m
@@ -26,7 +29,7 @@ groups:
           summary: Two replicas claim to lead
           description: >-
             Only the one with the newest term can write or sign, so nothing is lost. But the other should have exited.
-            Stop the one with the lower holdfast_term.
+          runbook: docs/how-to/alerts.md#two-replicas-lead
       - alert: HoldfastNoStandby
         expr: sum(holdfast_ready) < 2
         for: 10m
@@ -39,9 +42,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The leader keeps changing
-          description: >-
-            {{ $value }} terms in half an hour. Look at the last log lines of the leaders. A stolen replica certificate could cause
-            this as well.
+          description: There were {{ $value }} terms in half an hour. The leaders crash, or a replica's certificate is stolen.
+          runbook: docs/how-to/alerts.md#the-leader-keeps-changing
       - alert: HoldfastReplicaDown
         expr: up{job="holdfast"} == 0
         for: 5m
@@ -60,9 +62,10 @@ groups:
           summary: The leader cannot reach {{ $labels.part }}
           description: >-
             {{ if eq $labels.part "bitcoind" }}Lightning payments continue, but the node cannot claim them on
-            chain{{ else }}Payments pause{{ end }}, and those in flight have deadlines. The status page and /readyz say
-            why.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
+            chain{{ else }}Payments pause{{ end }}, and those in flight have
+            deadlines.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
             blocks.{{ end }}
+          runbook: docs/how-to/doctor.md#when-something-is-unavailable
       - alert: HoldfastBitcoindDown
         expr: holdfast_bitcoind_up == 0
         for: 5m
@@ -77,6 +80,7 @@ groups:
           summary: A commit has waited for {{ $value | humanizeDuration }}
           description: >-
             Postgres or its synchronous standby is unavailable. Payments pause until the commit is durable.
+          runbook: docs/how-to/doctor.md#when-something-is-unavailable
       - alert: HoldfastDatabaseAtRisk
         expr: max(holdfast_database_at_risk) == 1
         for: 5m
@@ -89,7 +93,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Leaders kept crashing, and the node has set aside {{ $labels.name }}
-          description: With `all`, no payment passes. Run `holdfast quarantine list`, and read docs/how-to/crashes.md.
+          description: With `all`, no payment passes. Otherwise, only that part waits.
+          runbook: docs/how-to/crashes.md#see-what-was-set-aside
       - alert: HoldfastChannelSlotsFull
         expr: max by (direction) (holdfast_htlc_slots_used) >= 0.75
         for: 10m
@@ -123,7 +128,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No signer is ready
-          description: Payments pause. `holdfast-signer status` and its log say what is wrong with the keys.
+          description: Payments pause, and those in flight have deadlines.
+          runbook: docs/how-to/doctor.md#when-something-is-unavailable
       - alert: HoldfastSignerDown
         expr: up{job="holdfast-signer"} == 0 or holdfast_signer_ready{job="holdfast-signer"} == 0
         for: 5m
@@ -145,25 +151,23 @@ groups:
         labels: {severity: page}
         annotations:
           summary: An operator has paused signing
-          description: >-
-            Payments wait, and those in flight have deadlines. `holdfast-signer status` names the operator, and
-            `holdfast-signer resume` ends the pause.
+          description: Payments wait, and those in flight have deadlines. `holdfast signer status` names the operator.
+          runbook: docs/how-to/operators.md#pause-signing
       - alert: HoldfastGuardBehind
         expr: holdfast_signer_guard_sound{job="holdfast-signer"} == 0
         labels: {severity: page}
         annotations:
           summary: The guard of signer {{ $labels.instance }} has lost records
-          description: >-
-            An old copy may have been restored. The signer signs only transactions that recover your own funds. See
-            docs/how-to/recover.md for the next steps.
+          description: An old copy may have been restored. The signer signs only transactions that recover your own funds.
+          runbook: docs/how-to/recover.md#the-guard-has-lost-records
       - alert: HoldfastJournalGrowsFast
         expr: sum(increase(holdfast_signer_journal_bytes_total{job="holdfast-signer"}[1d])) > 5e8
         labels: {severity: ticket}
         annotations:
           summary: The signers' journal has grown by {{ $value | humanize }}B in a day
           description: >-
-            Its size limit may soon delete recent entries. Save them with `holdfast-signer journal export`. Unless your
-            payments explain the growth, a replica is hijacked.
+            Its size limit may soon delete recent entries. On a signer, `sudo -u holdfast-signer holdfast-signer journal export`
+            prints them, so that you can save them. Unless your payments explain the growth, a replica is hijacked.
       - alert: HoldfastGuardFillsUp
         expr: holdfast_signer_records_used_percent{job="holdfast-signer"} > 60
         for: 10m
@@ -191,7 +195,8 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          description: Issue a new one. Once it has expired, nothing can connect.
+          description: Once it has expired, nothing can connect.
+          runbook: docs/how-to/operators.md#renew-and-rotate
       - alert: HoldfastCertificateExpiresSoon
         expr: >-
           holdfast_certificate_remaining_seconds < 2 * 86400
@@ -201,7 +206,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          description: Issue a new one now. Once it has expired, nothing can connect. A negative time means that it has.
+          description: Once it has expired, nothing can connect. A negative time means that it has.
+          runbook: docs/how-to/operators.md#renew-and-rotate
 
   - name: holdfast-fronts
     rules:
@@ -211,7 +217,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No front follows the leader
-          description: No peer is connected. Payments fail, and those in flight have deadlines. The fronts' logs say why.
+          description: No peer is connected. Payments fail, and those in flight have deadlines.
+          runbook: docs/reference/errors.md#a-front-has-no-peers
       - alert: HoldfastFrontDown
         expr: up{job="holdfast-front"} == 0 or holdfast_front_ready == 0
         for: 5m
@@ -245,7 +252,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No gateway is up and reaches the leader
-          description: The calls of their clients fail, and webhooks wait. If a replica leads, the gateways' logs say why.
+          description: The calls of their clients fail, and webhooks wait.
+          runbook: docs/how-to/alerts.md#calls-to-the-gateways-fail
       - alert: HoldfastGatewayDown
         expr: up{job="holdfast-gateway"} == 0 or holdfast_gateway_ready == 0
         for: 5m
@@ -279,8 +287,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A replica has reported a payment to {{ $labels.instance }} that the signers do not confirm
-          description: >-
-            The gateway's log names it. Unless docs/how-to/receiving.md lists its kind, the replica may be hijacked: pause signing.
+          description: Your shop sees the payment as unpaid. The replica may be hijacked.
+          runbook: docs/how-to/receiving.md#payments-that-get-none
 
   - name: holdfast-money
     rules:
@@ -302,8 +310,9 @@ groups:
         annotations:
           summary: The signer refused to release funds under rule {{ $labels.rule }}
           description: >-
-            Nobody has ordered the payment, and it exceeds the daily allowance. If none of your programs has tried to pay, a replica
-            is hijacked. The signer's log says which replica asked, and for what. docs/how-to/limits.md#refusals says how to let it pass.
+            Nobody has ordered the payment, and it exceeds the daily allowance. If none of your programs has tried to pay, a
+            replica is hijacked.
+          runbook: docs/how-to/limits.md#refusals
       - alert: HoldfastAllowanceLow
         expr: >-
           max(holdfast_signer_spent_today_sat{job="holdfast-signer"})
@@ -312,8 +321,9 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the daily allowance is used"
           description: >-
-            Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
-            raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
+            Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If
+            so, raise it. If not, a replica may be hijacked.
+          runbook: docs/how-to/limits.md#3-choose-the-daily-allowance
       - alert: HoldfastBoundFull
         expr: >-
           max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="forwards"}
@@ -322,9 +332,8 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the loss bound's part for forwards is in use"
-          description: >-
-            The node declines the forwards that do not fit. Deposits and ordered payments go on.
-            docs/how-to/limits.md#the-bound says how to make room.
+          description: The node declines the forwards that do not fit. Deposits and ordered payments go on.
+          runbook: docs/how-to/limits.md#the-bound
       - alert: HoldfastLimitNearlyUsed
         expr: >-
           max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}
@@ -334,7 +343,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the limit {{ $labels.limit }} is in use"
           description: >-
-            `holdfast signer limits show` says when it renews and where it is set, and docs/reference/limits.md what it stops.
+            `holdfast signer limits show` says when it renews and where it is set.
+          runbook: docs/reference/limits.md#daily-limits
       - alert: HoldfastFeesHigh
         expr: >-
           max(holdfast_signer_fees_today_sat{job="holdfast-signer"})
@@ -342,9 +352,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Today's on-chain fees exceed their limit
-          description: >-
-            Are fees high, or are many channels closing? If not, a hijacked replica may be wasting your coins: revoke its
-            certificate. docs/how-to/limits.md says what the limit stops.
+          description: Fees are high, many channels are closing, or a hijacked replica wastes your coins.
+          runbook: docs/how-to/alerts.md#fees-exceed-their-limit
       - alert: HoldfastBreach
         # The metric exists only while a breach is unpunished.
         expr: min(holdfast_signer_deadline_blocks{job="holdfast-signer",what="breach"})
@@ -353,8 +362,9 @@ groups:
         annotations:
           summary: A peer has published an old state, and you have {{ $value }} blocks left to punish it
           description: >-
-            The leader should have taken the channel's money by now. If neither it nor the watchtower acts, run
-            `holdfast-signer rescue`. The signer's log names the channel.
+            The leader or the watchtower should have taken the channel's money by now. Your last resort is a rescue, which
+            closes every channel.
+          runbook: docs/how-to/alerts.md#nobody-claims-your-money
       - alert: HoldfastPaymentUnclaimed
         # LDK claims it on the chain when 36 blocks are left.
         expr: min(holdfast_signer_deadline_blocks{job="holdfast-signer",what="payment"}) < 24
@@ -362,8 +372,9 @@ groups:
         annotations:
           summary: You have {{ $value }} blocks left to claim a payment that you have forwarded
           description: >-
-            The leader should have closed the channel and claimed the payment on the chain. If neither it nor the watchtower
-            acts, run `holdfast-signer rescue`. The signer's log names the channel.
+            The leader or the watchtower should have closed the channel and claimed the payment on the chain. Your last resort
+            is a rescue, which closes every channel.
+          runbook: docs/how-to/alerts.md#nobody-claims-your-money
       - alert: HoldfastRefusals
         # Other alerts report payments, approvals, a pause and a guard that is behind.
         expr: >-
@@ -375,7 +386,8 @@ groups:
           summary: The signer refused a request under rule {{ $labels.rule }}
           description: >-
             An operator may have asked for more than a limit allows, and a recovery causes lost-channel. Otherwise a replica is
-            broken or hijacked. The signer's log says which replica asked, and why it was refused.
+            broken or hijacked.
+          runbook: docs/how-to/operators.md#find-out-what-happened
       - alert: HoldfastOrderNotApproved
         expr: >-
           sum by (instance) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule="quorum"}[10m]) > 0
@@ -385,7 +397,8 @@ groups:
         annotations:
           summary: An order was rejected or has expired, or a vote was not valid
           description: >-
-            The signer's log says which. If nobody knows that order, `holdfast-signer journal tail` shows who signed it.
+            The signer's log says which. If nobody knows that order, run `sudo -u holdfast-signer holdfast-signer journal tail`
+            on a signer to see who signed it.
       - alert: HoldfastForeignCalls
         expr: >-
           sum by (instance) (increase(holdfast_signer_refusals_total{job="holdfast-signer",rule="identity"}[10m]) > 0
@@ -403,9 +416,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: An HTLC in flight expires in {{ $value }} blocks
-          description: >-
-            LDK will close the channel before that, to claim the payment on chain. Is the peer offline, or is the node waiting for
-            Postgres or the signer?
+          description: LDK will close the channel before that, to claim the payment on chain.
+          runbook: docs/how-to/alerts.md#a-payment-nears-its-deadline
       - alert: HoldfastChainLag
         expr: holdfast_chain_lag_blocks > 2
         for: 5m
@@ -413,6 +425,7 @@ groups:
         annotations:
           summary: The node is {{ $value }} blocks behind its bitcoind
           description: The node notices deadlines and cheating peers too late.
+          runbook: docs/how-to/alerts.md#blocks-do-not-arrive
       - alert: HoldfastSignersBlind
         # Only a miner can set a block's timestamp, so showing old blocks slowly does not help. The second part needs no clock.
         expr: >-
@@ -423,9 +436,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The signers are hours behind the chain
-          description: >-
-            Without blocks, the signers cannot notice that a peer has closed a channel. Compare `holdfast-signer status` with a
-            block explorer. If the leader's log gives no reason, the leader may be hijacked.
+          description: Without blocks, the signers cannot notice that a peer has closed a channel. The leader may be hijacked.
+          runbook: docs/how-to/alerts.md#blocks-do-not-arrive
       - alert: HoldfastSignersLag
         # The early warning of an honest leader.
         expr: max(holdfast_bitcoind_height) - max(holdfast_signer_chain_height{job="holdfast-signer"}) > 3
@@ -433,9 +445,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The signers are {{ $value }} blocks behind the leader's bitcoind
-          description: >-
-            Without blocks, the signers cannot notice that a peer has closed a channel. The leader's log says why it cannot send
-            them.
+          description: Without blocks, the signers cannot notice that a peer has closed a channel.
+          runbook: docs/how-to/alerts.md#blocks-do-not-arrive
       - alert: HoldfastChainSilent
         # Requires two hours of data, so that a new Prometheus or replica causes no alert.
         expr: >-
@@ -445,9 +456,10 @@ groups:
         annotations:
           summary: bitcoind has seen no block for two hours
           description: >-
-            That happens by chance once in three years. Is bitcoind cut off from the network? The node cannot see deadlines and
-            cheating peers without new blocks.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
+            That happens by chance once in three years. The node cannot see deadlines and cheating peers without new
+            blocks.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
             blocks.{{ end }}
+          runbook: docs/how-to/alerts.md#blocks-do-not-arrive
       - alert: HoldfastChannelsUnusable
         expr: holdfast_usable_channels < 0.5 * holdfast_channels
         for: 15m
@@ -476,14 +488,16 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The ledger differs from the node's money by {{ $value }} msat
-          description: Payments continue, but your books may be wrong. `holdfast ledger check` names the account.
+          description: Payments continue, but your books may be wrong.
+          runbook: docs/reference/ledger.md#if-the-ledger-differs
       - alert: HoldfastLedgerCloseDiffers
         expr: holdfast_ledger_unexplained_close_msat > 0
         for: 2m
         labels: {severity: page}
         annotations:
           summary: Closed channels have paid out {{ $value }} msat more or less than the ledger expects
-          description: Money is missing, your books are wrong, or a peer has cheated. The leader's log names the channel.
+          description: Money is missing, your books are wrong, or a peer has cheated.
+          runbook: docs/how-to/alerts.md#a-close-has-paid-another-amount
       - alert: HoldfastLedgerUnchecked
         expr: holdfast_ledger_unchecked_seconds > 24 * 3600
         labels: {severity: ticket}
@@ -504,7 +518,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The database has lost commits, so the node moves no money
-          description: Put back a newer copy, or run `holdfast database accept-loss`.
+          description: It still follows the chain, and makes its claims.
+          runbook: docs/how-to/recover.md#restore-the-database
       - alert: HoldfastSendFailed
         expr: holdfast_failed_sends > 0
         labels: {severity: ticket}
@@ -517,7 +532,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "{{ $value }} claims of closed channels cannot pay their fees"
-          description: They may miss their deadlines. Send a coin to `holdfast address` now, and look for refusals by the signers.
+          description: They may miss their deadlines.
+          runbook: docs/how-to/alerts.md#claims-cannot-pay-their-fees
 
   # For signers with a bitcoind of their own: docs/how-to/watchtower.md.
   - name: holdfast-watchtower
@@ -541,7 +557,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: No signer watches the chain by itself
-          description: Until one does, only the leader defends your channels. The signers' logs say what is wrong.
+          description: Until one does, only the leader defends your channels.
+          runbook: docs/how-to/watchtower.md#when-the-signers-bitcoind-fails
       - alert: HoldfastRehearsalOverdue
         # The watchtower's is daily, and the others come within minutes. A signer asks AWS only at its start.
         expr: >-
@@ -562,9 +579,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The signers have defended a channel, because the leader has not
-          description: >-
-            The leader is down, bids too little, or is hijacked. With a bound, they also punish every breach first. The
-            signer's log names the channel and the transaction.
+          description: The leader is down, bids too little, or is hijacked. With a bound, they also punish every breach first.
+          runbook: docs/how-to/alerts.md#the-watchtower-has-acted
       - alert: HoldfastWatchtowerStuck
         # A claim may have to wait one block for a coin.
         expr: max(holdfast_signer_watchtower_stuck_claims{job="holdfast-signer"}) > 0
@@ -572,7 +588,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The signers cannot publish or pay for {{ $value }} claims
-          description: The signer's log says why. If the reserve is empty, send coins to the address in the log now.
+          description: They may miss their deadlines.
+          runbook: docs/how-to/alerts.md#claims-cannot-pay-their-fees
       - alert: HoldfastWatchtowerReserveLow
         expr: >-
           max(holdfast_signer_reserve_sat{job="holdfast-signer"})
@@ -581,7 +598,8 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The watchtower's reserve of {{ $value }} sat would not last through a fee spike
-          description: Send coins to the address that `holdfast-signer reserve address` prints.
+          description: The watchtower could not pay for all claims of the payments in flight.
+          runbook: docs/how-to/watchtower.md#the-reserve
 
   - name: holdfast-process
     rules:
@@ -591,7 +609,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The node of {{ $labels.instance }} has not answered for {{ $value | humanizeDuration }}
-          description: It is probably waiting for the signer. holdfast_part_up and the log say more.
+          description: It is probably waiting for the signer. Payments pause, and those in flight have deadlines.
+          runbook: docs/how-to/alerts.md#the-node-does-not-answer
       - alert: HoldfastDiskFull
         # The size leaves out boot partitions.
         expr: >-
@@ -603,7 +622,8 @@ groups:
         labels: {severity: page}
         annotations:
           summary: A disk of {{ $labels.instance }} is nearly full
-          description: Payments stop when Postgres or the guard cannot write. Enlarge the disk, and delete none of their files.
+          description: Payments stop when Postgres or the guard cannot write.
+          runbook: docs/how-to/alerts.md#a-disk-is-nearly-full
       - alert: HoldfastMemoryGrows
         expr: >-
           holdfast_process_resident_memory_bytes > 1.5 * (holdfast_process_resident_memory_bytes offset 1d)

@@ -107,7 +107,8 @@ tests:
           - exp_labels: {severity: page}
             exp_annotations:
               summary: No replica leads
-              description: Payments pause, and those in flight have deadlines. /readyz of each replica says what it waits for.
+              description: Payments pause, and those in flight have deadlines.
+              runbook: docs/how-to/alerts.md#no-replica-leads
 
   - name: a takeover is too short for the alert that nobody leads
     interval: 10s
@@ -131,7 +132,8 @@ tests:
           - exp_labels: {severity: page, instance: a, part: postgres}
             exp_annotations:
               summary: The leader cannot reach postgres
-              description: Payments pause, and those in flight have deadlines. The status page and /readyz say why.
+              description: Payments pause, and those in flight have deadlines.
+              runbook: docs/how-to/doctor.md#when-something-is-unavailable
 
   - name: commits, refusals, deadlines, lag
     interval: 10s
@@ -212,7 +214,8 @@ tests:
               summary: 90% of the daily allowance is used
               description: >-
                 Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
-                raise it with `holdfast signer limits set`. If not, a replica may be hijacked.
+                raise it. If not, a replica may be hijacked.
+              runbook: docs/how-to/limits.md#3-choose-the-daily-allowance
 
   - name: no replica is ready, one of two signers is down, and a certificate expires in a day
     interval: 10s
@@ -364,7 +367,8 @@ tests:
               summary: The leader cannot reach bitcoind
               description: >-
                 Lightning payments continue, but the node cannot claim them on chain, and those in flight have deadlines.
-                The status page and /readyz say why. The first HTLC expires in 90 blocks.
+                The first HTLC expires in 90 blocks.
+              runbook: docs/how-to/doctor.md#when-something-is-unavailable
 
   - name: no block for two hours, and a replica that started later
     interval: 1m

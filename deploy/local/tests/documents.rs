@@ -1,5 +1,7 @@
 //! Checks that the documentation matches the code, and that its links work.
 
+#[path = "documents/alerts.rs"]
+mod alerts;
 #[path = "documents/output/mod.rs"]
 mod output;
 
@@ -261,12 +263,12 @@ fn without_code(page: &str) -> String {
 /// The anchors that GitHub creates for a page's headings.
 fn headings(page: &Path) -> BTreeSet<String> {
     let text = fs::read_to_string(page).unwrap();
-    let lines = text.lines().filter(|line| line.starts_with('#'));
-    let anchor = |line: &str| {
-        let words = line.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
-    };
-    lines.map(anchor).collect()
+    text.lines().filter(|line| line.starts_with('#')).map(anchor).collect()
+}
+
+fn anchor(heading: &str) -> String {
+    let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
+    words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
 }
 
 /// A restart helps only after exit code 69, when another part was unavailable. docs/reference/errors.md lists all exit
