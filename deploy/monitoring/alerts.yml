@@ -254,6 +254,23 @@ groups:
           summary: No gateway is up and reaches the leader
           description: The calls of their clients fail, and webhooks wait.
           runbook: docs/how-to/alerts.md#calls-to-the-gateways-fail
+      - alert: HoldfastGatewayCallsFail
+        # These codes are never the client's fault. LND's API also answers Unknown, but for ordinary things such as a missing
+        # route. Callers without a token do not count. The second part finds a rare call, such as a withdrawal, that fails
+        # every time while frequent ones work.
+        expr: >-
+          sum by (instance) (rate(holdfast_gateway_calls_total{job="holdfast-gateway",code=~"Unavailable|Internal|DeadlineExceeded|DataLoss"}[5m]))
+          > 0.1 * sum by (instance) (rate(holdfast_gateway_calls_total{job="holdfast-gateway",code!="Unauthenticated"}[5m]))
+          or sum by (instance) (
+          sum by (instance, method) (rate(holdfast_gateway_calls_total{job="holdfast-gateway",code=~"Unavailable|Internal|DeadlineExceeded|DataLoss"}[5m])) > 0
+          unless sum by (instance, method) (rate(holdfast_gateway_calls_total{job="holdfast-gateway",code="Ok"}[5m])) > 0)
+        # Longer than the window, so that one burst of failures, as in a takeover, pages nobody.
+        for: 10m
+        labels: {severity: page}
+        annotations:
+          summary: Calls to gateway {{ $labels.instance }} keep failing
+          description: More than a tenth of its calls fail, or every call of one method does.
+          runbook: docs/how-to/alerts.md#calls-to-the-gateways-fail
       - alert: HoldfastGatewayDown
         expr: up{job="holdfast-gateway"} == 0 or holdfast_gateway_ready == 0
         for: 5m

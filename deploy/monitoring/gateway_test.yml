@@ -68,3 +68,33 @@ tests:
           - {labels: '{alertname="HoldfastReceiptOverdue",instance="stuck"}', value: 1}
           - {labels: '{alertname="HoldfastReceiptMissing",instance="now"}', value: 1}
           - {labels: '{alertname="HoldfastReceiptMissing",instance="new"}', value: 1}
+
+  - name: a fifth of all calls fail beside a flood without tokens, or every withdrawal does beside many lookups
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="fifth",method="Pay",code="Ok"}', values: '0+80x20'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="fifth",method="Pay",code="Unavailable"}', values: '0+20x20'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="fifth",method="Pay",code="Unauthenticated"}', values: '0+9000x20'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="rare",method="Get",code="Ok"}', values: '0+1000x20'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="rare",method="Send",code="Ok"}', values: '7x20'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="rare",method="Send",code="Internal"}', values: '0+1x20'}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="HoldfastGatewayCallsFail",alertstate="firing"}', eval_time: 9m, exp_samples: []}
+      - expr: count by (instance, severity) (ALERTS{alertname="HoldfastGatewayCallsFail",alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{instance="fifth",severity="page"}', value: 1}
+          - {labels: '{instance="rare",severity="page"}', value: 1}
+
+  - name: one burst, a few failures and the mistakes of clients page nobody
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="burst",method="Subscribe",code="Unavailable"}', values: '0x4 500x25'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="few",method="Pay",code="Ok"}', values: '0+95x30'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="few",method="Pay",code="Unavailable"}', values: '0+5x30'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="clients",method="Pay",code="InvalidArgument"}', values: '0+50x30'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="clients",method="Pay",code="NotFound"}', values: '0+50x30'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="clients",method="Pay",code="PermissionDenied"}', values: '0+50x30'}
+      - {series: 'holdfast_gateway_calls_total{job="holdfast-gateway",instance="clients",method="Pay",code="Unknown"}', values: '0+50x30'}
+    promql_expr_test:
+      - {expr: 'count_over_time(ALERTS{alertname="HoldfastGatewayCallsFail",alertstate="firing"}[30m])', eval_time: 30m, exp_samples: []}

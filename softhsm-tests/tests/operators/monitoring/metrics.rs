@@ -48,6 +48,7 @@ pub async fn every_name_is_documented_and_every_documented_name_is_served(
         "grafana/holdfast.json",
         "grafana/holdfast-signer.json",
         "grafana/holdfast-front.json",
+        "grafana/holdfast-gateway.json",
     ] {
         let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../deploy/monitoring").join(file))?;
         for word in text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_').filter(|w| w.starts_with("holdfast_"))

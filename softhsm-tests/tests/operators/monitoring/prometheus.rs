@@ -17,7 +17,7 @@ use holdfast_local::{
 use holdfast_softhsm_tests::Scene;
 
 /// Panels that stay empty while a deployment is healthy.
-const EMPTY_PANELS: [&str; 3] = ["Refusals by rule", "Alerts", "Blocks to claim money"];
+const EMPTY_PANELS: [&str; 4] = ["Refusals by rule", "Alerts", "Blocks to claim money", "Failing calls per second"];
 /// Metrics that a healthy deployment does not have.
 const ALARMS: [&str; 2] = ["holdfast_quarantined", "holdfast_signer_deadline_blocks"];
 /// A systemd unit writes this one, so `make package-test` checks it.
@@ -70,7 +70,7 @@ impl Prometheus {
 
     /// Checks that all panels and alert rules have data, that no rule fails, and that no alert fires.
     pub async fn has_data_for_everything(&self, scene: &Scene) -> Result<()> {
-        for file in ["holdfast.json", "holdfast-signer.json", "holdfast-front.json"] {
+        for file in ["holdfast.json", "holdfast-signer.json", "holdfast-front.json", "holdfast-gateway.json"] {
             for panel in panels(file)? {
                 let title = panel["title"].as_str().context("a panel without a title")?;
                 let text = panel["description"].as_str().is_some_and(|text| !text.is_empty());
