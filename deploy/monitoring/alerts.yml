@@ -106,12 +106,21 @@ groups:
         # The other checks have alerts of their own.
         expr: >-
           max by (check) (holdfast_doctor_findings{severity="risk",
-          check!~"certificate|channel-slots|ledger|postgres-copies|quarantine|replica-single|reserve"}) > 0
+          check!~"certificate|channel-slots|ledger|postgres-copies|quarantine|replica-single|reserve|(replica|front|gateway)-differs"}) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: The doctor has found the risk {{ $labels.check }}
           description: Run `holdfast doctor` for the details and the remedy.
+      - alert: HoldfastSettingsDiffer
+        expr: max by (check) (holdfast_doctor_findings{severity="risk",check=~"(replica|front|gateway)-differs"}) > 0
+        # Machines differ during every rolling change.
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: Machines that must have the same settings do not ({{ $labels.check }})
+          description: The node may behave differently after the next failover. `holdfast doctor` names the machines and the settings.
+          runbook: docs/how-to/autoscaling.md#change-a-setting
       - alert: HoldfastCommitsSlow
         # Only for a busy node, because one slow commit of an idle node says nothing.
         expr: >-

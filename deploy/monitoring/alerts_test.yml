@@ -463,3 +463,18 @@ tests:
         exp_samples:
           - {labels: '{alertname="HoldfastQuarantine",name="strangers"}', value: 1}
           - {labels: '{alertname="HoldfastChannelSlotsFull",direction="inbound"}', value: 1}
+
+  - name: replicas that keep differing through a takeover fire one alert, and a rolling change or an accepted risk none
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_doctor_findings{instance="a",check="replica-differs",severity="risk"}', values: '1x19 stale'}
+      - {series: 'holdfast_doctor_findings{instance="b",check="replica-differs",severity="risk"}', values: '_x20 1x15'}
+      - {series: 'holdfast_doctor_findings{instance="b",check="front-differs",severity="risk"}', values: '_x20 1x15'}
+      - {series: 'holdfast_doctor_findings{instance="b",check="gateway-differs",severity="note"}', values: '1x35'}
+      - {series: 'holdfast_doctor_findings{instance="b",check="replica-twin",severity="risk"}', values: '1x35'}
+    promql_expr_test:
+      - expr: count by (alertname, check) (ALERTS{check!="",alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{alertname="HoldfastSettingsDiffer",check="replica-differs"}', value: 1}
+          - {labels: '{alertname="HoldfastAtRisk",check="replica-twin"}', value: 1}
