@@ -46,7 +46,7 @@ use tokio::{
 pub use self::may_be_done::{GUARD_BEHIND, may_be_done};
 use crate::{
     clock::since_epoch,
-    commit::{kv::BufferedKv, queue::CommitLock},
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
 };
 
 /// The rule that refuses requests while the node is held.
@@ -147,12 +147,12 @@ pub enum Resumption {
 impl Restore {
     /// `signers` is what the signers have recorded. A record that does not parse counts as lost.
     pub fn load(kv: Arc<BufferedKv>, signers: Progress) -> Self {
-        let count = kv.get(COUNT.0, COUNT.1).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes);
+        let count = stored::read_or_skip(&kv, COUNT.0, COUNT.1, stored::be_u64).unwrap_or(0);
         let count = Progress::possible_count(count);
         let doubt = |name: String| {
-            let stored = kv.get(CHANNELS, &name)?;
-            let doubt = Doubt::ALL.into_iter().find(|doubt| doubt.name().as_bytes() == stored);
-            Some((ChannelId(hex::decode(name).ok()?.try_into().ok()?), doubt.unwrap_or(Doubt::Stale)))
+            let parse = |bytes: &[u8]| Doubt::ALL.into_iter().find(|doubt| doubt.name().as_bytes() == bytes);
+            let doubt = stored::read_or_assume(&kv, CHANNELS, &name, parse, Doubt::Stale)?;
+            Some((ChannelId(hex::decode(name).ok()?.try_into().ok()?), doubt))
         };
         let state = State {
             count,
@@ -164,7 +164,7 @@ impl Restore {
             ahead: (signers.count > count).then_some(signers),
             channels: kv.names(CHANNELS).into_iter().filter_map(doubt).collect(),
             old_image: None,
-            unknown_payment: unknown_payment::stored(&kv),
+            unknown_payment: unknown_payment::stored_hold(&kv),
             forgotten: BTreeMap::new(),
             waiting: BTreeSet::new(),
         };
@@ -263,8 +263,8 @@ impl Restore {
     }
 
     /// Returns the commit of the guard that precedes the notes of all lost payments.
-    pub fn journal_through(&self) -> Option<u64> {
-        self.kv.get(JOURNAL.0, JOURNAL.1)?.try_into().ok().map(u64::from_be_bytes)
+    pub fn journal_through(&self) -> Result<Option<u64>, Error> {
+        Ok(stored::read(&self.kv, JOURNAL.0, JOURNAL.1, stored::be_u64)?)
     }
 
     /// Stores that the journal has not restored every payment.
@@ -283,7 +283,7 @@ impl Restore {
 
     /// Returns a Unix time that precedes the commits of the last loss.
     pub fn lost_since_s(&self) -> u64 {
-        self.kv.get(LOST_SINCE.0, LOST_SINCE.1).and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
+        stored::read_or_skip(&self.kv, LOST_SINCE.0, LOST_SINCE.1, stored::be_u64).unwrap_or(0)
     }
 
     pub fn note_last_row(&self, sequence: u64) {
@@ -292,8 +292,8 @@ impl Restore {
 
     /// Whether the payment with this sequence existed when an operator last accepted a loss.
     pub fn precedes_loss(&self, sequence: u64) -> bool {
-        let last = self.kv.get(LAST_ROW.0, LAST_ROW.1).and_then(|bytes| bytes.try_into().ok());
-        last.is_some_and(|last| sequence <= u64::from_be_bytes(last))
+        let last = stored::read_or_assume(&self.kv, LAST_ROW.0, LAST_ROW.1, stored::be_u64, u64::MAX);
+        last.is_some_and(|last| sequence <= last)
     }
 
     /// Call it before you answer that a request is unknown.
@@ -317,13 +317,14 @@ impl Restore {
     /// Whether a standby must leave "failed" and "not found" to the leader, which can ask the signers.
     pub async fn has_recent_loss(reader: &dyn Reader) -> Result<bool, Error> {
         let records = reader.records(ACCEPTED_AT.0).await?;
-        let is_recent = |bytes: &[u8]| bytes.try_into().map(u64::from_be_bytes).is_ok_and(is_remembered);
+        let is_recent = |bytes: &[u8]| stored::be_u64(bytes).is_none_or(is_remembered);
         Ok(records.iter().any(|(name, bytes)| name == UNDECIDED.1 || name == ACCEPTED_AT.1 && is_recent(bytes)))
     }
 
     /// When an operator has last accepted a loss, since the Unix epoch, unless the signers have forgotten that time.
+    /// If the record is damaged, the loss counts as recent for ever, so the node keeps asking the signers about repeats.
     pub fn loss_accepted_ms(&self) -> Option<u64> {
-        let at_ms = u64::from_be_bytes(self.kv.get(ACCEPTED_AT.0, ACCEPTED_AT.1)?.try_into().ok()?);
+        let at_ms = stored::read_or_assume(&self.kv, ACCEPTED_AT.0, ACCEPTED_AT.1, stored::be_u64, u64::MAX)?;
         (is_remembered(at_ms) || self.is_undecided()).then_some(at_ms)
     }
 
@@ -626,5 +627,19 @@ mod tests {
         assert_eq!(next.resumes(BUSY, true), AskToClose);
         next.keep(&[IDLE]);
         assert_eq!(next.doubt(&BUSY), None);
+    }
+
+    #[test]
+    fn p6_damaged_records_of_a_loss_do_not_make_the_node_forget_it() {
+        let kv = empty();
+        let restore = Restore::load(kv.clone(), Progress::default());
+        assert!(restore.loss_accepted_ms().is_none() && !restore.precedes_loss(7));
+        assert_eq!(restore.journal_through(), Ok(None));
+        for (namespace, name) in [ACCEPTED_AT, LAST_ROW, JOURNAL] {
+            kv.put(namespace, name, vec![1]);
+        }
+        assert!(restore.loss_accepted_ms().is_some() && restore.precedes_loss(7));
+        assert!(restore.journal_through().unwrap_err().to_string().contains("signer/journal-through is damaged"));
+        assert_eq!(restore.admit(), Ok(()), "new payments go on");
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! A missing record often means that something has not happened yet, such as a payment. So bytes that do not parse must
 //! never read as "no record" where the node acts on it. [`read`] returns [`Damaged`] for them, which `?` turns into an
-//! internal error. Use [`read_or_skip`] only for a record whose loss does no harm.
+//! internal error. Where no caller can be told, [`read_or_assume`] logs that error, and continues with the most cautious
+//! content. Use [`read_or_skip`] only where a missing record is harmless, or is itself the cautious case.
 //!
 //! Each function takes the record's format: [`json`], [`text`], [`be_u32`], [`be_u64`], or a parser of your own.
 
@@ -23,6 +24,17 @@ pub fn read<T>(
     kv.get(namespace, name).map(|bytes| parse(namespace, name, &bytes, format)).transpose()
 }
 
+/// Like [`read`], but logs a damaged record, and returns `cautious` in its place.
+pub fn read_or_assume<T>(
+    kv: &BufferedKv,
+    namespace: &str,
+    name: &str,
+    format: impl FnOnce(&[u8]) -> Option<T>,
+    cautious: T,
+) -> Option<T> {
+    read(kv, namespace, name, format).inspect_err(Damaged::log).unwrap_or(Some(cautious))
+}
+
 /// Like [`read`], but logs a damaged record, and treats it as missing.
 pub fn read_or_skip<T>(
     kv: &BufferedKv,
@@ -30,10 +42,7 @@ pub fn read_or_skip<T>(
     name: &str,
     format: impl FnOnce(&[u8]) -> Option<T>,
 ) -> Option<T> {
-    read(kv, namespace, name, format).unwrap_or_else(|damaged| {
-        damaged.log();
-        None
-    })
+    read(kv, namespace, name, format).inspect_err(Damaged::log).unwrap_or(None)
 }
 
 /// Parses the bytes of a record that the caller has already fetched.
@@ -105,5 +114,7 @@ mod tests {
         let error = Error::from(read(&kv, "counts", "short", be_u64).unwrap_err());
         assert!(matches!(error, Error::Internal(why) if why.starts_with("the record counts/short is damaged")));
         assert_eq!(read_or_skip(&kv, "counts", "short", be_u64), None);
+        let assumed = ["whole", "missing", "short"].map(|name| read_or_assume(&kv, "counts", name, be_u64, 9));
+        assert_eq!(assumed, [Some(7), None, Some(9)]);
     }
 }

@@ -13,6 +13,7 @@ use lightning::ln::types::ChannelId;
 use tokio::time::timeout;
 
 use super::{DATABASE_BEHIND, Doubt, Restore};
+use crate::commit::stored;
 
 pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdfast-signer guard accept-loss` and then \
     `holdfast database accept-loss`";
@@ -27,8 +28,8 @@ impl Restore {
     /// Holds the node if the signers know of an old copy that this database has not accepted.
     pub fn saw_old_copies(&self, signers: OldCopies) {
         let mut state = self.state();
-        let accepted = self.kv.get(ACCEPTED.0, ACCEPTED.1).and_then(|bytes| bytes.try_into().ok());
-        if state.old_image.is_none() && signers.serial > accepted.map_or(0, u64::from_be_bytes) {
+        let accepted = stored::read_or_skip(&self.kv, ACCEPTED.0, ACCEPTED.1, stored::be_u64);
+        if state.old_image.is_none() && signers.serial > accepted.unwrap_or(0) {
             tracing::error!("database and guard are old copies: the node moves no money until an operator decides");
             state.old_image = Some(signers);
             self.note_undecided();

@@ -13,8 +13,8 @@ use bitcoin::{Transaction, absolute::LockTime};
 use holdfast_proto::error::Error;
 use tokio::time::{Instant, sleep};
 
-use super::{Restore, State};
-use crate::commit::kv::BufferedKv;
+use super::{ACCEPTED_AT, Restore, State};
+use crate::commit::{kv::BufferedKv, stored};
 
 pub(super) const REMEDY: &str = "put back the machine's newest disk. Without one, run `holdfast database accept-loss`, \
     but first `holdfast-signer guard mark-restored` if the guard is from the same snapshot";
@@ -45,7 +45,9 @@ impl Restore {
             _ => false,
         };
         // The payments of a loss that the signers have noticed can appear long after an operator has accepted it.
-        if !is_new || self.behind().is_some() || self.loss_accepted_ms().is_some() {
+        // A damaged record does not show that such a loss is recent.
+        let has_time = stored::read(&self.kv, ACCEPTED_AT.0, ACCEPTED_AT.1, stored::be_u64).is_ok();
+        if !is_new || self.behind().is_some() || has_time && self.loss_accepted_ms().is_some() {
             return;
         }
         let txid = tx.compute_txid().to_string();
@@ -92,12 +94,12 @@ impl Restore {
     }
 
     fn watched_since(&self) -> Option<u32> {
-        self.kv.get(WATCHED_SINCE.0, WATCHED_SINCE.1)?.try_into().ok().map(u32::from_be_bytes)
+        stored::read_or_assume(&self.kv, WATCHED_SINCE.0, WATCHED_SINCE.1, stored::be_u32, 0)
     }
 }
 
 /// Returns the txid of a stored hold. A damaged record holds the node too.
-pub(super) fn stored(kv: &BufferedKv) -> Option<String> {
+pub(super) fn stored_hold(kv: &BufferedKv) -> Option<String> {
     kv.get(PROOF.0, PROOF.1).map(|txid| String::from_utf8_lossy(&txid).into_owned())
 }
 
@@ -170,5 +172,17 @@ mod tests {
         assert!(matches!(next.admit_withdrawal().await, Err(Error::Unavailable { .. })) && next.admit().is_ok());
         next.has_read_mempool();
         assert_eq!(next.admit_withdrawal().await, Ok(()));
+    }
+
+    #[test]
+    fn p6_no_damaged_record_excuses_an_unknown_payment() {
+        for (namespace, name) in [WATCHED_SINCE, ACCEPTED_AT] {
+            let kv = empty();
+            lead(&kv, 0, UPGRADE_HEIGHT);
+            kv.put(namespace, name, vec![1]);
+            let next = lead(&kv, 0, UPGRADE_HEIGHT + 9);
+            next.saw_unknown_payment(&payment(UPGRADE_HEIGHT + 1));
+            assert!(next.admit().is_err(), "{name}");
+        }
     }
 }

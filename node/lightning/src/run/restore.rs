@@ -117,7 +117,7 @@ impl LightningNode {
         self.restore().note_lost_since(since_s);
         let mut tail = self.journal_tail(since_s, 0).await?;
         // If our clock was further ahead of the signers', that time comes after some lost payments.
-        if let Some(commit) = self.restore().journal_through() {
+        if let Some(commit) = self.restore().journal_through()? {
             tail = cmp::max_by_key(tail, self.journal_tail(0, commit).await?, JournalTail::reach);
         }
         self.payments.receiving.find_listed_deposits(&tail.received_hashes).await?;

@@ -36,6 +36,7 @@ use crate::{
     commit::{
         kv::BufferedKv,
         queue::{CommitLock, CommitQueue},
+        stored,
     },
     gateways::Gateways,
     ldk::{ChannelManager, Router},
@@ -309,9 +310,8 @@ impl Accepted {
     }
 
     /// Returns the highest [`Record::attempt`] that has failed without an idempotency key.
-    pub(super) fn newest_keyless_failure(&self) -> u64 {
-        let stored = self.kv.get(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1);
-        stored.and_then(|bytes| bytes.try_into().ok()).map_or(0, u64::from_be_bytes)
+    pub(super) fn newest_keyless_failure(&self) -> Result<u64, stored::Damaged> {
+        Ok(stored::read(&self.kv, KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, stored::be_u64)?.unwrap_or(0))
     }
 
     pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
@@ -442,7 +442,8 @@ impl Accepted {
         let mut obstacle = error.and_then(stored_refusal);
         if let Some(entry) = self.get(&id) {
             self.note_failed_job(id, &entry.record, reason);
-            if entry.record.key.is_none() && entry.record.attempt > self.newest_keyless_failure() {
+            let newest = || self.newest_keyless_failure().inspect_err(stored::Damaged::log).unwrap_or(0);
+            if entry.record.key.is_none() && entry.record.attempt > newest() {
                 self.kv.stage(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, entry.record.attempt.to_be_bytes().to_vec());
             }
             obstacle = obstacle.or(entry.record.refusal);

@@ -230,7 +230,7 @@ impl Sending {
         if pending.is_none() && proof.is_none() && attempts.iter().all(|it| it.key.is_none()) {
             match self.outcome_of_hash(hash).await?.state() {
                 OrderState::Unpaid => return Ok(()),
-                OrderState::Unknown if status.is_some() && number <= self.accepted.newest_keyless_failure() => {
+                OrderState::Unknown if status.is_some() && number <= self.accepted.newest_keyless_failure()? => {
                     return Ok(());
                 }
                 _ => {}
