@@ -52,7 +52,7 @@ impl Channels {
             let allowed = |msat: i64| u64::try_from(msat).ok().filter(|msat| (least..=most).contains(msat));
             msat.map(|msat| allowed(msat).ok_or_else(wrong)).transpose()
         };
-        let before = Restriction::of(&self.prices.kv, short_id);
+        let before = Restriction::read(&self.prices.kv, short_id)?;
         let after = Restriction {
             min_msat: amount("min_forward_msat", request.min_forward_msat)?.or(before.min_msat),
             max_msat: amount("max_forward_msat", request.max_forward_msat)?.or(before.max_msat),

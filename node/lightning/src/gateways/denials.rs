@@ -7,10 +7,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use holdfast_proto::node::v1;
+use holdfast_proto::node::{signed, v1};
 
 use super::Spending;
-use crate::{calls::idempotency::fingerprint, commit::kv::BufferedKv};
+use crate::{
+    calls::idempotency::fingerprint,
+    commit::{kv::BufferedKv, stored},
+};
 
 const NAMESPACE: &str = "denials";
 /// The newest denial that was forgotten. It counts for every subject.
@@ -52,7 +55,14 @@ pub struct Denials {
 }
 
 impl Denials {
-    pub fn load(kv: Arc<BufferedKv>) -> Self {
+    /// Replaces each damaged record with the start of `term`, which no denial of an earlier leader can follow.
+    pub fn load(kv: Arc<BufferedKv>, term: u64) -> Self {
+        for name in kv.names(NAMESPACE) {
+            if let Err(damaged) = stored::read(&kv, NAMESPACE, &name, parse) {
+                damaged.log();
+                write(&kv, &name, Moment(signed(term), 0));
+            }
+        }
         let names = kv.names(NAMESPACE).into_iter().filter(|name| name != FORGOTTEN);
         Self { by_age: Mutex::new(names.filter_map(|name| Some((read(&kv, &name)?, name))).collect()), kv }
     }
@@ -64,12 +74,12 @@ impl Denials {
             by_age.remove(&(before, name.clone()));
             at = at.max(before);
         }
-        self.write(&name, at);
+        write(&self.kv, &name, at);
         by_age.insert((at, name));
         if by_age.len() > KEPT
             && let Some((at, oldest)) = by_age.pop_first()
         {
-            self.write(FORGOTTEN, at);
+            write(&self.kv, FORGOTTEN, at);
             self.kv.delete(NAMESPACE, &oldest);
         }
     }
@@ -79,10 +89,6 @@ impl Denials {
         read(&self.kv, &subject.name()).max(read(&self.kv, FORGOTTEN)) >= Some(since)
     }
 
-    fn write(&self, name: &str, Moment(term, us): Moment) {
-        self.kv.put(NAMESPACE, name, [term.to_be_bytes(), us.to_be_bytes()].concat());
-    }
-
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(Moment, String)>> {
         // A panic ends the process.
         self.by_age.lock().unwrap_or_else(PoisonError::into_inner)
@@ -90,8 +96,16 @@ impl Denials {
 }
 
 fn read(kv: &BufferedKv, name: &str) -> Option<Moment> {
-    let bytes = kv.get(NAMESPACE, name)?;
-    Some(Moment(i64::from_be_bytes(*bytes.first_chunk()?), i64::from_be_bytes(*bytes.last_chunk()?)))
+    parse(&kv.get(NAMESPACE, name)?)
+}
+
+fn parse(bytes: &[u8]) -> Option<Moment> {
+    let (term, us) = bytes.split_first_chunk()?;
+    Some(Moment(i64::from_be_bytes(*term), i64::from_be_bytes(us.try_into().ok()?)))
+}
+
+fn write(kv: &BufferedKv, name: &str, Moment(term, us): Moment) {
+    kv.put(NAMESPACE, name, [term.to_be_bytes(), us.to_be_bytes()].concat());
 }
 
 #[cfg(test)]
@@ -102,8 +116,8 @@ mod tests {
     fn a_denial_stops_earlier_calls_at_every_leader_even_when_it_is_forgotten() {
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
         let (denied, other) = (Subject::Payment([1; 32]), Subject::Payment([2; 32]));
-        Denials::load(kv.clone()).add(denied, Moment(3, 500));
-        let next = Denials::load(kv.clone());
+        Denials::load(kv.clone(), 3).add(denied, Moment(3, 500));
+        let next = Denials::load(kv.clone(), 4);
         let arrivals = [Moment(2, 900), Moment(3, 499), Moment(3, 501), Moment(4, 0)];
         assert_eq!(arrivals.map(|at| next.any_since(denied, at)), [true, true, false, false]);
         assert!(!next.any_since(other, Moment::default()));
@@ -111,5 +125,16 @@ mod tests {
         (0..).take(KEPT).for_each(|us: i64| next.add(Subject::Key(&us.to_string()), Moment(4, us)));
         assert_eq!(kv.get(NAMESPACE, &denied.name()), None);
         assert_eq!(arrivals.map(|at| next.any_since(denied, at)), [true, true, false, false]);
+    }
+
+    #[test]
+    fn a_damaged_denial_stops_the_calls_of_earlier_terms_and_no_new_one() {
+        let denied = Subject::Key("refunded");
+        for name in [denied.name(), FORGOTTEN.to_owned()] {
+            let kv = Arc::new(BufferedKv::new(Arc::default(), []));
+            kv.put(NAMESPACE, &name, vec![0; 9]);
+            let denials = Denials::load(kv, 4);
+            assert_eq!([Moment(3, 900), Moment(4, 1)].map(|at| denials.any_since(denied, at)), [true, false]);
+        }
     }
 }

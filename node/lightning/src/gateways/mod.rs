@@ -32,7 +32,7 @@ use self::{budget::Budget, cursor::Cursor, denials::Denials, fence::Fence};
 use crate::{
     calls::{Calls, idempotency::Turns, limits},
     clock::unix_now,
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, stored},
     restore::Restore,
 };
 
@@ -61,7 +61,7 @@ pub struct Gateways {
 impl Gateways {
     pub fn new(calls: Arc<Calls>, kv: Arc<BufferedKv>, restore: Arc<Restore>, term: u64) -> Self {
         Self {
-            denials: Denials::load(kv.clone()),
+            denials: Denials::load(kv.clone(), term),
             calls,
             kv,
             restore,
@@ -163,7 +163,7 @@ impl Gateways {
     /// Each webhook that a gateway has ever delivered.
     pub fn webhooks(&self) -> Vec<WebhookStatus> {
         let status = |name: String| {
-            let cursor: Cursor = serde_json::from_slice(&self.kv.get(CURSORS, &name)?).ok()?;
+            let cursor: Cursor = stored::read_or_skip(&self.kv, CURSORS, &name, stored::json)?;
             let silence = self.lock().get(&name).unwrap_or(&self.began).elapsed();
             Some(cursor.status(name, silence))
         };
@@ -176,8 +176,7 @@ impl Gateways {
         R: Clone + Default + PartialEq + Serialize + DeserializeOwned,
     {
         let broken = |error| Error::Internal(format!("the record {namespace}/{name}: {error}"));
-        let before = self.kv.get(namespace, name).map(|bytes| serde_json::from_slice(&bytes));
-        let before: R = before.transpose().map_err(broken)?.unwrap_or_default();
+        let before: R = stored::read(&self.kv, namespace, name, stored::json)?.unwrap_or_default();
         let mut after = before.clone();
         let result = change(&mut after);
         if after != before {

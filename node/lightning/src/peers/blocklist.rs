@@ -11,7 +11,7 @@ use holdfast_proto::{Message, error::Error, node::v1};
 
 use crate::{
     calls::{Calls, parse},
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, stored},
     ldk::{ChannelManager, Router},
 };
 
@@ -48,8 +48,11 @@ impl Blocklist {
     }
 
     pub fn list(&self, history: bool) -> Vec<v1::BlockedNode> {
-        let namespace = if history { JOURNAL } else { BLOCKED };
-        self.kv.names(namespace).iter().filter_map(|name| self.read(namespace, name)).collect()
+        if history {
+            let change = |name: &String| stored::read_or_skip(&self.kv, JOURNAL, name, parse_change);
+            return self.kv.names(JOURNAL).iter().filter_map(change).collect();
+        }
+        self.kv.names(BLOCKED).iter().filter_map(|node_id| block_of(&self.kv, node_id)).collect()
     }
 
     pub async fn set(
@@ -71,7 +74,7 @@ impl Blocklist {
     fn apply(&self, node: PublicKey, change: v1::BlockedNode) -> v1::BlockedNode {
         // Nothing in a change can panic.
         let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
-        match (self.read(BLOCKED, &change.node_id), change.blocked) {
+        match (block_of(&self.kv, &change.node_id), change.blocked) {
             (Some(earlier), true) => return earlier,
             (None, false) => return v1::BlockedNode { node_id: change.node_id, ..Default::default() },
             _ => {}
@@ -95,8 +98,34 @@ impl Blocklist {
         tracing::info!(%node, blocked = change.blocked, operator = change.operator, "changed the blocklist");
         change
     }
+}
 
-    fn read(&self, namespace: &str, name: &str) -> Option<v1::BlockedNode> {
-        v1::BlockedNode::decode(&self.kv.get(namespace, name)?[..]).ok()
+/// Returns the change that has blocked a node. A damaged record blocks it too, and shows its error as the reason.
+fn block_of(kv: &BufferedKv, node_id: &str) -> Option<v1::BlockedNode> {
+    stored::read(kv, BLOCKED, node_id, parse_change).unwrap_or_else(|damaged| {
+        let reason = damaged.to_string();
+        Some(v1::BlockedNode { node_id: node_id.to_owned(), blocked: true, reason, ..Default::default() })
+    })
+}
+
+fn parse_change(bytes: &[u8]) -> Option<v1::BlockedNode> {
+    v1::BlockedNode::decode(bytes).ok().filter(|change| !change.node_id.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_whose_record_is_damaged_stays_blocked_and_listed() {
+        let node = PublicKey::from_slice(&[2; 33]).unwrap();
+        let kv = BufferedKv::new(Arc::default(), []);
+        assert_eq!(block_of(&kv, &node.to_string()), None);
+        for bytes in [vec![], vec![0xff]] {
+            kv.put(BLOCKED, &node.to_string(), bytes);
+            let listed = block_of(&kv, &node.to_string()).unwrap();
+            assert!(is_blocked(&kv, &node) && listed.blocked);
+            assert!(listed.reason.contains(&format!("blocked-nodes/{node} is damaged")));
+        }
     }
 }

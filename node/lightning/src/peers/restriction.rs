@@ -7,7 +7,7 @@ use holdfast_proto::error::Error;
 use lightning::ln::msgs::UnsignedChannelUpdate;
 use serde::{Deserialize, Serialize};
 
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, stored};
 
 /// By short channel id, and by our alias.
 const NAMESPACE: &str = "channel-restrictions";
@@ -27,14 +27,20 @@ pub struct Restriction {
 }
 
 impl Restriction {
+    /// Like [`Self::read`], but a channel whose record is damaged is disabled, and forwards nothing.
     pub fn of(kv: &BufferedKv, short_id: u64) -> Self {
-        let record = kv.get(NAMESPACE, &short_id.to_string());
-        let own = record.and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
-        Self { cap_msat: Self::cap_msat(kv), ..own }
+        let closed = Self { max_msat: Some(0), disabled: true, ..Self::default() };
+        Self::read(kv, short_id).inspect_err(stored::Damaged::log).unwrap_or(closed)
+    }
+
+    pub fn read(kv: &BufferedKv, short_id: u64) -> Result<Self, stored::Damaged> {
+        let own = stored::read(kv, NAMESPACE, &short_id.to_string(), stored::json)?.unwrap_or_default();
+        Ok(Self { cap_msat: Self::cap_msat(kv), ..own })
     }
 
     pub fn cap_msat(kv: &BufferedKv) -> Option<u64> {
-        Some(u64::from_be_bytes(kv.get(NAMESPACE, ALL)?.try_into().ok()?))
+        // The signers enforce their bound themselves.
+        stored::read_or_skip(kv, NAMESPACE, ALL, stored::be_u64)
     }
 
     pub fn set_cap(kv: &BufferedKv, cap_msat: Option<u64>) {
@@ -65,5 +71,22 @@ impl Restriction {
         if self.disabled {
             policy.channel_flags |= DISABLED;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+
+    #[test]
+    fn a_damaged_restriction_stops_the_forwards_of_its_channel_alone() {
+        let kv = BufferedKv::new(Arc::default(), []);
+        kv.put(NAMESPACE, "7", br#"{"max_msat":5"#.to_vec());
+        kv.put(NAMESPACE, "8", br#"{"min_msat":null,"max_msat":5000,"disabled":false}"#.to_vec());
+        assert_eq!([7, 8, 9].map(|channel| Restriction::of(&kv, channel).allows(1000)), [false, true, true]);
+        assert!(Restriction::of(&kv, 7).disabled);
+        assert!(Restriction::read(&kv, 7).is_err_and(|damaged| damaged.to_string().contains("channel-restrictions/7")));
     }
 }

@@ -39,7 +39,7 @@ use self::{
 pub use self::{search::Crash, suspect::Suspect};
 use crate::{
     clock::unix_now,
-    commit::{kv::BufferedKv, queue::CommitLock},
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
     metrics::NodeMetrics,
 };
 
@@ -97,21 +97,35 @@ impl Quarantine {
     ) -> Self {
         let streak = Self::streak(&kv, term, relation);
         let verdict = search::judge(&streak);
-        let entry = |name: String| Some((name.parse().ok()?, serde_json::from_slice(&kv.get(NAMESPACE, &name)?).ok()?));
-        let set_aside: HashMap<Suspect, Entry> = kv.names(NAMESPACE).into_iter().filter_map(entry).collect();
-        set_aside.keys().for_each(|suspect| metrics.quarantined(suspect.to_string(), true));
-        let state =
-            State { set_aside, trials: VecDeque::new(), trial_ends: None, parked: ParkedEvents::load(kv.clone()) };
+        let parked = ParkedEvents::load(kv.clone());
+        let state = State { set_aside: HashMap::new(), trials: VecDeque::new(), trial_ends: None, parked };
         let follows_crashes = verdict != Verdict::NoPattern;
         let this = Self { kv, metrics, follows_crashes, state: Mutex::new(state), released: Notify::new() };
+        this.kv.names(NAMESPACE).iter().for_each(|name| this.inherit(name));
         if let [oldest, .., newest] = &streak[..] {
             this.carry_out(verdict, oldest.unix_s, newest);
         }
         this
     }
 
+    /// Continues a stored entry. If that is damaged, its suspect's time begins again.
+    fn inherit(&self, name: &str) {
+        let Ok(suspect) = name.parse::<Suspect>() else { return };
+        match stored::read(&self.kv, NAMESPACE, name, stored::json) {
+            Ok(entry) => {
+                self.metrics.quarantined(suspect.to_string(), true);
+                self.state().set_aside.extend(entry.map(|entry| (suspect, entry)));
+            }
+            Err(damaged) => {
+                damaged.log();
+                let for_s = if suspect == Suspect::All { STREAK_S } else { SET_ASIDE_S };
+                self.set_aside(suspect, &damaged.to_string(), for_s);
+            }
+        }
+    }
+
     fn streak(kv: &BufferedKv, term: u64, relation: impl Fn(&PublicKey) -> Relation) -> Vec<Crash> {
-        let read = |name: String| serde_json::from_slice(&kv.get(search::NAMESPACE, &name)?).ok();
+        let read = |name: String| stored::read_or_skip(kv, search::NAMESPACE, &name, stored::json);
         let mut streak = search::streak(kv.names(search::NAMESPACE).into_iter().filter_map(read).collect(), term);
         for crash in &mut streak {
             for suspect in &mut crash.suspects {
@@ -171,6 +185,7 @@ impl Quarantine {
             );
             return Err(Error::refused("quarantine", why));
         }
+        self.state().parked.must_be_whole(suspect)?;
         match self.holds(suspect) {
             true => Err(Error::unavailable("the leader, which is looking for the cause of crashes")),
             false => Ok(()),

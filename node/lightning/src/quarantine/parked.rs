@@ -1,7 +1,7 @@
 //! Keeps the events of a payment or a channel that is held back, in the same commit in which LDK forgets them.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -11,7 +11,7 @@ use lightning::{
 };
 
 use super::Suspect;
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, stored};
 
 /// Each name is a serial number and a suspect.
 const NAMESPACE: &str = "quarantined-events";
@@ -21,15 +21,21 @@ pub(super) struct ParkedEvents {
     suspects: BTreeMap<u64, Suspect>,
     /// The numbers of the events that report a payment to us.
     claims: BTreeSet<u64>,
+    /// A damaged event may say that a payment has succeeded, so its suspect stays held until an operator repairs it.
+    damaged: HashMap<Suspect, stored::Damaged>,
 }
 
 impl ParkedEvents {
     pub fn load(kv: Arc<BufferedKv>) -> Self {
-        let mut parked = Self { kv, suspects: BTreeMap::new(), claims: BTreeSet::new() };
+        let mut parked = Self { kv, suspects: BTreeMap::new(), claims: BTreeSet::new(), damaged: HashMap::new() };
         for name in parked.kv.names(NAMESPACE) {
             let parse = |(number, suspect): (&str, &str)| number.parse().ok().zip(suspect.parse().ok());
             if let Some((number, suspect)) = name.split_once(' ').and_then(parse) {
-                let event = parked.read(&name);
+                let event = parked.read(&name).unwrap_or_else(|damaged| {
+                    damaged.log();
+                    parked.damaged.insert(Suspect::clone(&suspect), damaged);
+                    None
+                });
                 parked.note(number, suspect, event.as_ref());
             }
         }
@@ -42,6 +48,10 @@ impl ParkedEvents {
 
     pub fn has(&self, suspect: &Suspect) -> bool {
         self.suspects().any(|other| other == suspect)
+    }
+
+    pub fn must_be_whole(&self, suspect: &Suspect) -> Result<(), stored::Damaged> {
+        self.damaged.get(suspect).cloned().map_or(Ok(()), Err)
     }
 
     pub fn suspects(&self) -> impl Iterator<Item = &Suspect> {
@@ -57,12 +67,13 @@ impl ParkedEvents {
     /// Takes out the events of the suspects that are free, oldest first.
     pub fn take(&mut self, is_free: impl Fn(&Suspect) -> bool) -> Vec<(Suspect, Event)> {
         let mut events = Vec::new();
-        let free: Vec<_> = self.suspects.extract_if(.., |_, suspect| is_free(suspect)).collect();
+        let is_due = |suspect: &Suspect| is_free(suspect) && !self.damaged.contains_key(suspect);
+        let free: Vec<_> = self.suspects.extract_if(.., |_, suspect| is_due(suspect)).collect();
         for (number, suspect) in free {
             let name = format!("{number} {suspect}");
             match self.read(&name) {
-                Some(event) => events.push((suspect, event)),
-                None => tracing::error!(%suspect, "dropped the unreadable record of an event"),
+                Ok(Some(event)) => events.push((suspect, event)),
+                _ => tracing::error!(%suspect, "dropped the unreadable record of an event"),
             }
             self.kv.delete(NAMESPACE, &name);
             self.claims.remove(&number);
@@ -77,8 +88,8 @@ impl ParkedEvents {
         }
     }
 
-    fn read(&self, name: &str) -> Option<Event> {
-        Event::read(&mut self.kv.get(NAMESPACE, name)?.as_slice()).ok().flatten()
+    fn read(&self, name: &str) -> Result<Option<Event>, stored::Damaged> {
+        stored::read(&self.kv, NAMESPACE, name, |mut bytes| Event::read(&mut bytes).ok().flatten())
     }
 }
 
@@ -101,5 +112,24 @@ mod tests {
         assert_eq!(taken, (0..12).map(|n| (free.clone(), event(n))).collect::<Vec<_>>());
         let left = ParkedEvents::load(kv);
         assert!(left.has(&held) && !left.has(&free));
+    }
+
+    #[test]
+    fn a_damaged_event_stays_stored_and_holds_only_its_own_payment() {
+        let kv = Arc::new(BufferedKv::new(Arc::default(), []));
+        let event = Event::PaymentFailed { payment_id: PaymentId([1; 32]), payment_hash: None, reason: None };
+        let [whole, damaged] = [[1; 32], [2; 32]].map(Suspect::Payment);
+        let mut parked = ParkedEvents::load(kv.clone());
+        for suspect in [&damaged, &damaged, &whole] {
+            parked.push(suspect.clone(), &event);
+        }
+        let name = format!("0 {damaged}");
+        kv.put(NAMESPACE, &name, event.encode()[..5].to_vec());
+
+        let mut next = ParkedEvents::load(kv.clone());
+        assert_eq!(next.take(|_| true), [(whole.clone(), event)]);
+        assert!(next.has(&damaged) && next.must_be_whole(&whole).is_ok());
+        assert_eq!(next.must_be_whole(&damaged).unwrap_err().name, name);
+        assert_eq!(kv.names(NAMESPACE).len(), 2);
     }
 }

@@ -123,3 +123,14 @@ fn p9_a_leader_that_gives_up_the_search_keeps_fatal_events_parked() {
 fn p9_a_leader_that_gives_up_the_search_refuses_the_fatal_request() {
     assert!(leader(&after(&vec![vec![REQUEST]; 12]), 13).must_admit(&REQUEST).is_err());
 }
+
+#[test]
+fn p9_a_damaged_entry_keeps_its_suspect_out_and_nobody_else() {
+    let kv = after(&[]);
+    kv.put(NAMESPACE, &Suspect::Peer(peer(1)).to_string(), b"{".to_vec());
+    for term in [1, 2] {
+        let quarantine = leader(&kv, term);
+        assert_eq!([1, 2].map(|number| quarantine.admits(peer(number), Relation::Channel)), [false, true]);
+        assert!(quarantine.describe().entries[0].crash.contains("is damaged"));
+    }
+}

@@ -20,7 +20,7 @@ use lightning::{
 use super::{history::History, recovery::record, unfunded::Unfunded};
 use crate::{
     clock::unix_now,
-    commit::{kv::BufferedKv, queue::CommitLock},
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
     ldk::{ChainMonitor, ChannelManager},
     peers::{
         dialer::Dialer,
@@ -39,7 +39,8 @@ pub fn export(own: Records, returned: Records, recoveries: Records) -> Result<Ve
     let parse = |records: Records| -> Result<Vec<_>, String> {
         records.into_iter().map(|(channel, bytes)| storage::entry::message(channel, &bytes)).collect()
     };
-    let all = parse(own)?.into_iter().chain(record::unfinished(recoveries)).chain(parse(returned)?);
+    let unfinished = record::unfinished(recoveries).map_err(|damaged| damaged.to_string())?;
+    let all = parse(own)?.into_iter().chain(unfinished).chain(parse(returned)?);
     Ok(BTreeMap::from_iter(all.map(|entry| (entry.channel_id.clone(), entry))).into_values().collect())
 }
 
@@ -223,7 +224,7 @@ impl ChannelBackups {
     }
 
     fn stored(&self, namespace: &str, name: &str) -> Option<BackupEntry> {
-        serde_json::from_slice(&self.kv.get(namespace, name)?).ok()
+        stored::read_or_skip(&self.kv, namespace, name, stored::json)
     }
 
     fn write(&self, name: &str, entry: &BackupEntry) {

@@ -12,7 +12,7 @@ use lightning::ln::types::ChannelId;
 use serde::{Deserialize, Serialize};
 
 use super::outputs::{ANCHOR_SAT, CloseKind};
-use crate::{calls::limits, ldk::Sweeper, peers::storage::entry::BackupEntry};
+use crate::{calls::limits, commit::stored, ldk::Sweeper, peers::storage::entry::BackupEntry};
 
 /// The namespace of the records, by channel id in hex.
 pub const NAMESPACE: &str = "channel-recovery";
@@ -125,13 +125,16 @@ pub fn load(kv: &HashMap<KvKey, Vec<u8>>) -> Result<HashMap<ChannelId, Recovery>
     parsed.collect()
 }
 
-/// The entries of unfinished recoveries, which still belong in a backup. Leaves out records that do not parse: the
-/// leader reports those at its start.
-pub fn unfinished(stored: Vec<(String, Vec<u8>)>) -> impl Iterator<Item = v1::ChannelBackupEntry> {
-    stored.into_iter().filter_map(|(channel, bytes)| {
-        let recovery: Recovery = serde_json::from_slice(&bytes).ok()?;
-        (!recovery.is_done()).then(|| recovery.entry.into_message(channel))
-    })
+/// The entries of unfinished recoveries, which still belong in a backup.
+pub fn unfinished(records: Vec<(String, Vec<u8>)>) -> Result<Vec<v1::ChannelBackupEntry>, stored::Damaged> {
+    let mut entries = Vec::new();
+    for (channel, bytes) in records {
+        let recovery: Recovery = stored::parse(NAMESPACE, &channel, &bytes, stored::json)?;
+        if !recovery.is_done() {
+            entries.push(recovery.entry.into_message(channel));
+        }
+    }
+    Ok(entries)
 }
 
 impl ParsedEntry {
@@ -387,7 +390,8 @@ mod tests {
         };
         let stored = |recovery: &Recovery| vec![("cd".repeat(32), serde_json::to_vec(recovery).unwrap())];
         let mut recovery = recovery();
-        assert_eq!(unfinished(stored(&recovery)).collect::<Vec<_>>(), [wire()]);
+        assert_eq!(unfinished(stored(&recovery)).unwrap(), [wire()]);
+        assert!(unfinished(vec![("cd".repeat(32), b"{".to_vec())]).is_err(), "a backup must not silently lack it");
         let named = |entry: &BackupEntry| vec![(wire().channel_id, serde_json::to_vec(entry).unwrap())];
         let strangers = named(&BackupEntry { counterparty: "03".repeat(33), ..recovery.entry.clone() });
         for (returned, recoveries) in [(named(&recovery.entry), vec![]), (vec![], stored(&recovery))] {
@@ -395,10 +399,10 @@ mod tests {
         }
         for given in [false, true] {
             recovery.close = Some(close(given));
-            assert_eq!(unfinished(stored(&recovery)).count(), 1);
+            assert_eq!(unfinished(stored(&recovery)).unwrap().len(), 1);
         }
         recovery.close.as_mut().unwrap().outputs[0].sweep = Some("ef".repeat(32).parse().unwrap());
-        assert_eq!(unfinished(stored(&recovery)).count(), 0);
+        assert_eq!(unfinished(stored(&recovery)).unwrap().len(), 0);
         assert!(recovery.is_done() && !recovery.is_final(7 + FINAL_AFTER - 1) && recovery.is_final(7 + FINAL_AFTER));
         recovery.reorganised();
         assert_eq!((recovery.close.is_none(), recovery.unspent_through), (true, Some(6)));
