@@ -11,7 +11,7 @@ use tokio::{
     task::block_in_place,
 };
 
-use crate::commit::kv::BufferedKv;
+use crate::commit::{kv::BufferedKv, stored};
 
 /// The index of the next address, by the wallet's first address.
 const NAMESPACE: &str = "cold-addresses";
@@ -58,7 +58,7 @@ pub struct ColdIndex<'a> {
 impl<'a> ColdIndex<'a> {
     async fn take(indexes: &'a Mutex<Arc<BufferedKv>>, record: String) -> Self {
         let kv = indexes.lock().await;
-        let index = kv.get(NAMESPACE, &record).and_then(|bytes| bytes.try_into().ok()).map_or(0, u32::from_be_bytes);
+        let index = stored::read_or_skip(&kv, NAMESPACE, &record, stored::be_u32).unwrap_or(0);
         Self { kv, record, index }
     }
 

@@ -17,7 +17,10 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use super::message::htlc_on_chain;
-use crate::{commit::kv::BufferedKv, ldk::ChainMonitor};
+use crate::{
+    commit::{kv::BufferedKv, stored},
+    ldk::ChainMonitor,
+};
 
 /// By funding output.
 const NAMESPACE: &str = "channel-history";
@@ -209,7 +212,7 @@ impl History {
     }
 
     fn get(&self, funding: &str) -> Option<Record> {
-        serde_json::from_slice(&self.kv.get(NAMESPACE, funding)?).ok()
+        stored::read_or_skip(&self.kv, NAMESPACE, funding, stored::json)
     }
 
     fn change(&self, funding: OutPoint, change: impl FnOnce(&mut Option<Record>)) {

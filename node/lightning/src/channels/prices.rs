@@ -13,7 +13,7 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commit::{kv::BufferedKv, queue::CommitLock},
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
     ldk::ChannelManager,
 };
 
@@ -81,8 +81,9 @@ impl Prices {
 
     fn with_own(&self, channels: Vec<ChannelDetails>) -> Vec<(ChannelDetails, Price)> {
         let with_own = |channel: ChannelDetails| {
-            let (record, now) = (self.kv.get(NAMESPACE, &name(channel.user_channel_id)), Price::of(&channel));
-            let raised = record.and_then(|bytes| serde_json::from_slice::<Raised>(&bytes).ok());
+            let now = Price::of(&channel);
+            let raised =
+                stored::read_or_skip(&self.kv, NAMESPACE, &name(channel.user_channel_id), stored::json::<Raised>);
             (channel, raised.filter(|raised| raised.to == now).map_or(now, |raised| raised.own))
         };
         channels.into_iter().map(with_own).collect()

@@ -11,7 +11,7 @@ use lightning::{
     sign::ecdsa::EcdsaChannelSigner,
 };
 
-use super::kv::BufferedKv;
+use super::{kv::BufferedKv, stored};
 
 const NAMESPACE: &str = "monitor-checkpoints";
 
@@ -22,7 +22,7 @@ pub(crate) fn is_open<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>) -> boo
 }
 
 pub(crate) fn read(kv: &BufferedKv, channel: ChannelId) -> Option<BlockHash> {
-    BlockHash::from_slice(&kv.get(NAMESPACE, &key(channel).key)?).ok()
+    stored::read_or_skip(kv, NAMESPACE, &key(channel).key, |bytes| BlockHash::from_slice(bytes).ok())
 }
 
 pub(super) fn put(channel: ChannelId, block: BlockHash) -> KvWrite {

@@ -47,6 +47,7 @@ use crate::{
     commit::{
         kv::BufferedKv,
         queue::{CommitLock, CommitQueue},
+        stored,
     },
     gossip::scid,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
@@ -283,12 +284,11 @@ fn coin(descriptor: &SpendableOutputDescriptor) -> (OutPoint, u64) {
 
 /// A damaged record must not stop a start, so it counts as absent.
 fn read<T: DeserializeOwned>(kv: &BufferedKv, namespace: &str, name: &str) -> Option<T> {
-    decode(namespace, name, &kv.get(namespace, name)?)
+    stored::read_or_skip(kv, namespace, name, stored::json)
 }
 
 fn decode<T: DeserializeOwned>(namespace: &str, name: &str, bytes: &[u8]) -> Option<T> {
-    let read = serde_json::from_slice(bytes);
-    read.inspect_err(|error| tracing::error!(namespace, name, %error, "ignored a damaged record of the ledger")).ok()
+    stored::parse(namespace, name, bytes, stored::json).inspect_err(stored::Damaged::log).ok()
 }
 
 fn write(kv: &BufferedKv, namespace: &str, name: &str, record: &impl Serialize) {

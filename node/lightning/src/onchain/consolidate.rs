@@ -16,10 +16,13 @@ use super::{
     fate::Versions,
     publish::ReservedCoins,
 };
-use crate::calls::{
-    idempotency::{Asked, Key},
-    limits, parse,
-    pending::SendDetails,
+use crate::{
+    calls::{
+        idempotency::{Asked, Key},
+        limits, parse,
+        pending::SendDetails,
+    },
+    commit::stored,
 };
 
 const USUAL_COINS: u32 = 500;
@@ -68,7 +71,7 @@ impl Onchain {
         loop {
             sleep(LOOK).await;
             let (height, rate) = (block_in_place(|| self.wallet.best_block().height), self.fees.usual());
-            let last = self.kv.get(namespace, name).and_then(|bytes| bytes.try_into().ok()).map(u32::from_be_bytes);
+            let last = stored::read_or_skip(&self.kv, namespace, name, stored::be_u32);
             // The lowest estimate, 1 sat/vB, is 253 sat for 1000 weight units.
             let is_due = rate <= most_sat_per_vb * 253 && last.is_none_or(|last| height >= last + PAUSE_BLOCKS);
             let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.channels.restore.admit());

@@ -14,7 +14,7 @@ use std::{
 use holdfast_model::{PaymentRow, ReadError, Reader};
 use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
 
-use crate::commit::{kv::BufferedKv, queue::CommitLock};
+use crate::commit::{kv::BufferedKv, queue::CommitLock, stored};
 
 const NAMESPACE: &str = "invoice-expiry";
 const KEY: &str = "through";
@@ -66,7 +66,9 @@ impl Expired {
     /// An unreadable record only delays expiries until the leader replaces it.
     fn parse(record: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
         let [through_s, reversals, spared] = [KEY, REVERSALS, SPARED].map(|key| {
-            Vec::from_iter(record(key).unwrap_or_default().as_chunks().0.iter().copied().map(u64::from_be_bytes))
+            let numbers = |bytes: &[u8]| bytes.chunks(8).map(stored::be_u64).collect::<Option<Vec<_>>>();
+            let parsed = stored::parse(NAMESPACE, key, &record(key).unwrap_or_default(), numbers);
+            parsed.inspect_err(stored::Damaged::log).unwrap_or_default()
         });
         Self {
             through_s: through_s.first().copied().unwrap_or(0),

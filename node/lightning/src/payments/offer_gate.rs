@@ -17,7 +17,10 @@ use lightning::{
     },
 };
 
-use crate::{commit::kv::BufferedKv, ldk::ChannelManager};
+use crate::{
+    commit::{kv::BufferedKv, stored},
+    ldk::ChannelManager,
+};
 
 const NAMESPACE: &str = "disabled-offers";
 const FEE_LIMITS: &str = "fee-limits";
@@ -67,9 +70,9 @@ impl KnownOffers {
     /// The payee's invoice has arrived, or will not be paid any more. Returns the payment's fee limit.
     pub fn answered(&self, payment_id: &[u8; 32]) -> Option<u64> {
         let name = hex::encode(payment_id);
-        let limit = self.kv.get(FEE_LIMITS, &name)?;
+        let limit = stored::read_or_skip(&self.kv, FEE_LIMITS, &name, stored::be_u64);
         self.kv.delete(FEE_LIMITS, &name);
-        limit.try_into().ok().map(u64::from_be_bytes)
+        limit
     }
 
     fn disabled(&self) -> MutexGuard<'_, HashMap<[u8; 32], PublicKey>> {

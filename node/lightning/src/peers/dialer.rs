@@ -16,7 +16,7 @@ use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 
 use crate::{
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, stored},
     gossip::graph,
     ldk::Graph,
     quarantine::{Quarantine, Suspect},
@@ -236,7 +236,7 @@ impl Dialer {
     }
 
     fn working_address(&self, node_id: &PublicKey) -> Option<String> {
-        String::from_utf8(self.kv.get(WORKING_ADDRESSES, &node_id.to_string())?).ok()
+        stored::read_or_skip(&self.kv, WORKING_ADDRESSES, &node_id.to_string(), stored::text)
     }
 
     fn save_working_address(&self, node_id: &PublicKey, address: &str) {

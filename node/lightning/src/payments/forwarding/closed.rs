@@ -19,7 +19,7 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commit::{kv::BufferedKv, queue::CommitLock},
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
     ldk::{ChainMonitor, ChannelManager},
     restore::Restore,
 };
@@ -91,7 +91,7 @@ impl ClosedChannels {
 
     /// Removes a forwarded HTLC from the record of the close.
     fn take(&self, incoming: ChannelId, fits: impl Fn(&Unsettled) -> bool) -> Option<Unsettled> {
-        let mut htlcs: Vec<Unsettled> = serde_json::from_slice(&self.kv.get(NAMESPACE, &incoming.to_string())?).ok()?;
+        let mut htlcs: Vec<Unsettled> = stored::read_or_skip(&self.kv, NAMESPACE, &incoming.to_string(), stored::json)?;
         let bytes = self.encoded(incoming)?;
         let preimages = EncodedMonitor::parse(&bytes)?.preimages;
         let is_forwarded = |hash| preimages.iter().any(|entry| entry.hash == hash && entry.is_forward);

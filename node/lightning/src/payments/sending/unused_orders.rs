@@ -24,7 +24,7 @@ use super::{
     accepted::{Accepted, Record, Stage},
     job::{Job, damaged},
 };
-use crate::{calls::idempotency::fingerprint, clock::unix_now};
+use crate::{calls::idempotency::fingerprint, clock::unix_now, commit::stored};
 
 const NAMESPACE: &str = "unused-orders";
 /// An order expires within a day, and applies for another.
@@ -122,7 +122,7 @@ impl Sending {
     pub async fn drop_revoked_orders(&self) -> bool {
         let (kv, mut is_done) = (&self.accepted.kv, true);
         let revoked = |name: String| {
-            let unused = serde_json::from_slice::<Unused>(&kv.get(NAMESPACE, &name)?).ok();
+            let unused = stored::read_or_skip(kv, NAMESPACE, &name, stored::json::<Unused>);
             let Some(unused) = unused.filter(|it| it.until_s > unix_now()) else {
                 kv.delete(NAMESPACE, &name);
                 return None;
