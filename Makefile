@@ -35,7 +35,7 @@
 #   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
 #   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000 from SEED=1 on
 #   make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
-#   make histories  random payments, closes, withdrawals and fee spikes; MINUTES=60, SEED=n, ROUNDS=10, THREADS=1, ONLY=ledger|withdrawals
+#   make histories  random payments, closes, withdrawals and fee spikes; MINUTES=60, SEED=n, SEEDS=n, ROUNDS=10, THREADS=1, ONLY=ledger|withdrawals
 #   make recoveries  combinations of a lost database, guard, token and channel list, and old images of a whole machine, judged by bitcoind; ONLY=3,5
 #   make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
 #   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
@@ -251,7 +251,7 @@ release-fixtures: bitcoind
 
 # Starts no new history after the time is up. Plays THREADS of each kind at once, and each line names its seed.
 histories: system bitcoind build
-	HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_ROUNDS=$(or $(ROUNDS),10) \
+	HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_ROUNDS=$(or $(ROUNDS),10) $(if $(SEEDS),HOLDFAST_SEEDS=$(SEEDS)) \
 		HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),60))) HOLDFAST_THREADS=$(or $(THREADS),1) \
 		$(DEPLOYMENTS) --nocapture --test-threads 2 $(if $(filter withdrawals,$(ONLY)),,money_on_chain::random::) \
 		$(if $(filter ledger,$(ONLY)),,withdrawal_histories::p2_random)

@@ -18,10 +18,11 @@ thread_local! {
     static LABEL: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Calls `play` with each seed and the number of rounds, until the time is up. A history returns how many steps it has
-/// taken, and fails by panicking.
+/// Calls `play` with each seed and the number of rounds, until the time is up or `HOLDFAST_SEEDS` have run. A history
+/// returns how many steps it has taken, and fails by panicking.
 pub fn for_each_seed(subject: &str, play: impl AsyncFn(u64, u64) -> usize + Sync) {
     let first = setting("HOLDFAST_SEED", 1);
+    let count = setting("HOLDFAST_SEEDS", u64::MAX);
     let rounds = setting("HOLDFAST_ROUNDS", 1);
     let time = Duration::from_secs(setting("HOLDFAST_SECONDS", 0));
     let began = Instant::now();
@@ -29,6 +30,9 @@ pub fn for_each_seed(subject: &str, play: impl AsyncFn(u64, u64) -> usize + Sync
     let (results, ended) = mpsc::channel();
     let work = || loop {
         let seed = next_seed.fetch_add(1, Ordering::Relaxed);
+        if seed - first >= count {
+            break;
+        }
         let its_start = Instant::now();
         LABEL.set(format!("{subject} {seed}: "));
         tell(its_start, &format!("HOLDFAST_SEED={seed} HOLDFAST_ROUNDS={rounds}"));

@@ -258,6 +258,23 @@ impl Postgres {
         Ok(())
     }
 
+    /// Returns the files of an asynchronous standby that receives nothing after this moment.
+    pub fn lagging_standby(&self) -> Result<Backup> {
+        let copy = self.cluster.data.with_file_name(format!("standby-{}", files::random_hex()));
+        let standby = Cluster { data: copy.clone(), ..self.cluster.clone() };
+        standby.create_standby(self.port()).context("copying a Postgres cluster")?;
+        Ok(Backup { copy })
+    }
+
+    /// Crashes the server, and promotes a [lagging standby](Self::lagging_standby) at the same address.
+    pub async fn fail_over(&self, standby: &Backup) -> Result<()> {
+        self.process.stop(Signal::QUIT, Duration::from_secs(10))?;
+        fs::remove_dir_all(&self.cluster.data)?;
+        fs::rename(&standby.copy, &self.cluster.data)?;
+        self.start().await?;
+        self.promote().await
+    }
+
     /// Ends all connections of Holdfast's programs.
     pub async fn cut_connections(&self) -> Result<()> {
         let cut = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity WHERE usename = $1";

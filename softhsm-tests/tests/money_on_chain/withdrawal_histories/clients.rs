@@ -3,7 +3,7 @@
 use std::fmt;
 
 use anyhow::{Context, Result, bail};
-use bitcoin::Txid;
+use bitcoin::{OutPoint, Txid};
 use holdfast_local::{Gateway, Probe, wait::wait_for};
 use holdfast_proto::signers::ALLOW_COMMAND;
 use holdfast_softhsm_tests::{
@@ -15,6 +15,9 @@ use tokio::task::spawn_blocking;
 use tonic::Code;
 
 use super::steps::Payment;
+
+/// How the node says that it cannot tell, since version 0.8 and before.
+const IN_DOUBT: [&str; 2] = ["in doubt under rule", "may be sent"];
 
 /// A call with all its values. Rates are in sat/vB.
 #[derive(Clone, Debug)]
@@ -33,11 +36,16 @@ pub enum Request {
     Consolidate {
         rate: u64,
     },
+    Open {
+        sat: u64,
+        rate: u64,
+    },
 }
 
 #[derive(Debug)]
 pub enum Answer {
     Sent(Txid, Value),
+    /// The answer has a code on which clients refund.
     Refused(String),
     MayBeSent(String),
     NothingToConsolidate,
@@ -84,6 +92,11 @@ impl<'a> Clients<'a> {
             Request::Consolidate { rate } => {
                 self.run(&format!("wallet consolidate --max-coins 5 --fee-rate {rate}")).await
             }
+            Request::Open { sat, rate } => {
+                let peer = self.scene.alice();
+                self.run(&format!("channel open {}@{} {sat}sat --fee-rate {rate}", peer.node_id(), peer.address()))
+                    .await
+            }
         };
         answer.with_context(|| format!("{request:?}"))
     }
@@ -107,7 +120,9 @@ impl<'a> Clients<'a> {
             Ok(match Code::from_i32(answer["code"].as_i64().unwrap_or(0) as i32) {
                 Code::Ok => Probe::Ready(Answer::Sent(text(&answer["txid"]).parse()?, answer)),
                 Code::InvalidArgument | Code::FailedPrecondition => Probe::Ready(Answer::Refused(message)),
-                Code::Internal if message.contains("may be sent") => Probe::Ready(Answer::MayBeSent(message)),
+                Code::Internal if IN_DOUBT.iter().any(|words| message.contains(words)) => {
+                    Probe::Ready(Answer::MayBeSent(message))
+                }
                 Code::Unavailable => Probe::Waiting(message),
                 _ => anyhow::bail!("{answer}"),
             })
@@ -125,7 +140,11 @@ impl<'a> Clients<'a> {
                 if answer["coin_count"] == 0 {
                     return Ok(Answer::NothingToConsolidate);
                 }
-                Ok(Answer::Sent(text(&answer["txid"]).parse()?, answer))
+                let txid = match answer["funding_outpoint"].as_str() {
+                    Some(funding) => funding.parse::<OutPoint>()?.txid,
+                    None => text(&answer["txid"]).parse()?,
+                };
+                Ok(Answer::Sent(txid, answer))
             }
             // A value is wrong, or a rule refuses.
             Some(65 | 77) => {

@@ -28,8 +28,10 @@ pub const FINAL: u32 = 6;
 pub struct Facts {
     /// The transactions that the signer has signed, oldest first.
     pub signed: Vec<Txid>,
-    /// The signed transactions that a restored backup has lacked.
+    /// The signed transactions that a restored backup, a promoted standby or a booted image has lacked.
     pub forgotten: BTreeSet<Txid>,
+    /// The signed transactions that fund channels.
+    pub fundings: BTreeSet<Txid>,
     /// The transactions that the signer has refused in the current step.
     pub refused: Vec<Transaction>,
     pub mempool: BTreeSet<Txid>,
@@ -64,6 +66,7 @@ impl Facts {
         Ok(Self {
             signed: Vec::new(),
             forgotten: BTreeSet::new(),
+            fundings: BTreeSet::new(),
             refused: Vec::new(),
             mempool: BTreeSet::new(),
             floor: 0.0,
@@ -124,9 +127,10 @@ impl Facts {
         &self.known[&txid].tx
     }
 
-    /// The outputs that leave the wallet.
+    /// The outputs that pay customers.
     pub fn payouts(&self, txid: Txid) -> impl Iterator<Item = &TxOut> {
-        self.tx(txid).output.iter().filter(|output| output.script_pubkey.is_p2wsh())
+        let is_funding = self.fundings.contains(&txid);
+        self.tx(txid).output.iter().filter(move |output| output.script_pubkey.is_p2wsh() && !is_funding)
     }
 
     pub fn limit(&self, name: &str) -> &Limit {
@@ -153,6 +157,11 @@ impl Facts {
     /// Whether `one` was signed before `other`.
     pub fn is_older(&self, one: Txid, other: Txid) -> bool {
         self.signed.iter().take_while(|txid| **txid != other).any(|txid| *txid == one)
+    }
+
+    /// Whether bitcoind has the transaction, and each coin that it spends is one of these.
+    pub fn is_public_spend_of(&self, txid: Txid, coins: &BTreeMap<OutPoint, u64>) -> bool {
+        self.is_public(txid) && self.tx(txid).input.iter().all(|input| coins.contains_key(&input.previous_output))
     }
 
     pub fn is_confirmed(&self, txid: Txid) -> bool {

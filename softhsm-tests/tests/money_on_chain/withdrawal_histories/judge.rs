@@ -3,14 +3,17 @@
 //! 1. a refusal leaves no signature and no charge, and has a true [reason](reasons);
 //! 2. every accepted withdrawal confirms once, after at most one bump, while the spike lasts;
 //! 3. no txid changes unless somebody has asked for that;
-//! 4. no signed transactions that can confirm together pay more than was ordered.
+//! 4. no signed transactions that can confirm together pay more than was ordered;
+//! 5. no answer has a code on which clients refund, unless no signed transaction can ever pay that withdrawal;
+//! 6. each key that says "sent" has an output of its own.
 //!
 //! [`Withdrawal::is_excused`] and [`reasons::is_exception`] list the exceptions to the second demand.
+//! [`Judge::hear_boot`] exempts the withdrawals that an unmarked image may take for new ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Context, Error, Result, anyhow, ensure};
-use bitcoin::{TxOut, Txid};
+use bitcoin::{OutPoint, TxOut, Txid};
 use holdfast_softhsm_tests::rest::number;
 use serde_json::{Value, json};
 
@@ -27,6 +30,8 @@ pub struct Judge {
     pub withdrawals: Vec<Withdrawal>,
     /// The transactions that answers have named.
     pub published: BTreeSet<Txid>,
+    /// Whether the node has lost commits, and the operator has not dealt with that yet. Any call may be in doubt meanwhile.
+    pub is_loss_open: bool,
     /// How many of the signed transactions were judged.
     judged: usize,
 }
@@ -55,9 +60,23 @@ impl Judge {
                 .extend(self.hear_one(before, facts, request, answer).with_context(|| format!("{request:?}")).err());
         }
 
+        let opens = calls.iter().any(|(request, _)| matches!(request, Request::Open { .. }));
         for txid in new.iter().filter(|txid| !self.published.contains(*txid)) {
-            findings.push(anyhow!("{txid} was signed, but no answer names it"));
+            // Channels need a reserve, for which the node splits a coin unasked.
+            let is_split = (opens || !facts.fundings.is_empty()) && facts.payouts(*txid).next().is_none();
+            let is_cut_off = |it: &&mut Withdrawal| it.is_in_doubt && it.versions.is_empty() && it.is_in(facts, *txid);
+            match self.withdrawals.iter_mut().rev().find(is_cut_off) {
+                // A failover has come between the signature and the answer.
+                Some(it) if self.is_loss_open => {
+                    it.versions.push(*txid);
+                    it.is_accepted = true;
+                }
+                _ if is_split => {}
+                _ => findings.push(anyhow!("{txid} was signed, but no answer names it")),
+            }
         }
+        findings.extend(self.check_refunds(facts).err());
+        findings.extend(self.check_own_outputs(facts).err());
         if new.is_empty() {
             for name in [CAP, FEE_BUDGET, ALLOWANCE] {
                 let charged_sat = facts.limit(name).used_sat.saturating_sub(before.limit(name).used_sat);
@@ -70,6 +89,17 @@ impl Judge {
             findings.extend(self.check_totals(facts).err());
         }
         findings
+    }
+
+    /// Notes that an unmarked image has booted, whose wallet has these coins. It cannot notice a withdrawal that is in
+    /// neither mempool nor chain, or that spends another coin. Returns whether it has lost one that it must notice.
+    pub fn hear_boot(&mut self, facts: &Facts, coins: &BTreeMap<OutPoint, u64>) -> bool {
+        let mut must_notice = false;
+        for it in self.withdrawals.iter_mut().filter(|it| it.is_lost(facts)) {
+            it.is_exempt = !it.versions.iter().any(|txid| facts.is_public_spend_of(*txid, coins));
+            must_notice |= !it.is_exempt;
+        }
+        must_notice
     }
 
     /// Demands that every accepted withdrawal has confirmed. `asked` are the facts at the clients' last repeat.
@@ -95,11 +125,21 @@ impl Judge {
     }
 
     fn hear_one(&mut self, before: &Facts, facts: &Facts, request: &Request, answer: &Answer) -> Result<()> {
+        if let Request::Withdraw { key, .. } = request {
+            let it = &mut self.withdrawals[*key];
+            it.said_sent = if let Answer::Sent(txid, _) = answer { Some(*txid) } else { None };
+            it.is_in_doubt = matches!(answer, Answer::MayBeSent(_));
+            if it.is_exempt {
+                it.versions.extend(it.said_sent.take());
+                return Ok(());
+            }
+            it.is_refunded = matches!(answer, Answer::Refused(_));
+        }
         match (request, answer) {
             (Request::Withdraw { key, .. }, Answer::Sent(txid, fields)) => {
                 self.withdrawals[*key].hear_sent(before, facts, *txid, fields)?;
             }
-            (Request::Withdraw { key, .. }, Answer::MayBeSent(_)) => {
+            (Request::Withdraw { key, .. }, Answer::MayBeSent(_)) if !self.is_loss_open => {
                 let it = &mut self.withdrawals[*key];
                 ensure!(it.is_lost(facts), "it \"may be sent\", but no restore has lost it");
                 let is_final = it.versions.iter().any(|txid| facts.confirmations(*txid) >= FINAL);
@@ -149,13 +189,39 @@ impl Judge {
         Ok(())
     }
 
+    fn check_refunds(&self, facts: &Facts) -> Result<()> {
+        for txid in facts.signed.iter().filter(|txid| facts.dead_for(**txid) < FINAL) {
+            // Another key may have ordered the same amount to the same address.
+            let mut unclaimed: Vec<_> = facts.payouts(*txid).cloned().collect();
+            for it in self.withdrawals.iter().filter(|it| !it.is_refunded && it.versions.contains(txid)) {
+                it.take_outputs(&mut unclaimed);
+            }
+            for (key, it) in self.withdrawals.iter().enumerate().filter(|(_, it)| it.is_refunded) {
+                let can_pay = it.outputs.iter().any(|output| unclaimed.contains(output));
+                ensure!(!can_pay, "the client has refunded withdrawal {key}, but {txid} can pay it");
+            }
+        }
+        Ok(())
+    }
+
+    fn check_own_outputs(&self, facts: &Facts) -> Result<()> {
+        let mut unclaimed: BTreeMap<Txid, Vec<TxOut>> = BTreeMap::new();
+        for (key, it) in self.withdrawals.iter().enumerate() {
+            let Some(txid) = it.said_sent else { continue };
+            let outputs = unclaimed.entry(txid).or_insert_with(|| facts.tx(txid).output.clone());
+            ensure!(it.take_outputs(outputs), "withdrawal {key} says \"sent\", but has no output of its own in {txid}");
+        }
+        Ok(())
+    }
+
     fn check_orders(&self, facts: &Facts) -> Result<()> {
         let mut payers: BTreeMap<&TxOut, Vec<Txid>> = BTreeMap::new();
         for txid in facts.signed.iter().filter(|txid| facts.dead_for(**txid) < FINAL) {
             facts.payouts(*txid).for_each(|output| payers.entry(output).or_default().push(*txid));
         }
         for (output, payers) in payers {
-            let ordered = self.withdrawals.iter().filter(|it| it.is_accepted && it.outputs.contains(output)).count();
+            let orders = self.withdrawals.iter().filter(|it| it.is_accepted && it.outputs.contains(output));
+            let ordered: usize = orders.map(|it| 1 + usize::from(it.is_exempt)).sum();
             let payable = most_compatible(facts, &payers);
             ensure!(
                 payable <= ordered,
@@ -190,9 +256,17 @@ pub struct Withdrawal {
     pub payments: Vec<Payment>,
     /// The rate of the first request, in sat/vB.
     pub rate: u64,
-    /// Whether the client has got a txid, and no refusal since.
+    /// Whether the client has got a txid or was left in doubt about a signature, and has got no refusal since.
     pub is_accepted: bool,
-    /// The txid in the newest answer.
+    /// Whether the newest answer says that it may be sent.
+    pub is_in_doubt: bool,
+    /// Whether the newest answer has a code on which clients refund.
+    is_refunded: bool,
+    /// Whether a booted image may take its repeat for a new withdrawal.
+    pub is_exempt: bool,
+    /// The txid that the key itself gave in its newest answer.
+    said_sent: Option<Txid>,
+    /// The txid in the newest answer, which may be that of a bump.
     pub txid: Option<Txid>,
     /// The first transaction, and the replacements that somebody has asked for.
     pub versions: Vec<Txid>,
@@ -202,7 +276,18 @@ pub struct Withdrawal {
 impl Withdrawal {
     pub fn new(payments: Vec<Payment>, rate: u64) -> Self {
         let outputs = payments.iter().map(Payment::output).collect();
-        Self { payments, rate, is_accepted: false, txid: None, versions: Vec::new(), outputs }
+        Self {
+            payments,
+            rate,
+            is_accepted: false,
+            is_in_doubt: false,
+            is_refunded: false,
+            is_exempt: false,
+            said_sent: None,
+            txid: None,
+            versions: Vec::new(),
+            outputs,
+        }
     }
 
     pub fn is_paid(&self, facts: &Facts) -> bool {
@@ -265,7 +350,7 @@ impl Withdrawal {
     }
 
     /// Whether a restored backup has lacked the transaction that the key got from the node.
-    fn is_lost(&self, facts: &Facts) -> bool {
+    pub fn is_lost(&self, facts: &Facts) -> bool {
         self.versions.first().is_some_and(|first| facts.forgotten.contains(first))
     }
 

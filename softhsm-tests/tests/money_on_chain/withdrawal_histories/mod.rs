@@ -7,6 +7,7 @@
 //! `make histories ONLY=withdrawals` plays more and longer histories. Keep each finding as a script here.
 
 pub mod clients;
+mod copies;
 pub mod facts;
 mod judge;
 pub mod network;
@@ -15,19 +16,25 @@ mod reasons;
 pub mod steps;
 pub mod tap;
 
+use std::{collections::BTreeMap, sync::Mutex};
+
 use self::{
     player::play,
-    steps::{BTC, Call, Payment, Rate, Step},
+    steps::{BTC, Call, Fault, Moment, Payment, Rate, Step},
 };
 use super::seeds::for_each_seed;
 
 #[test]
 fn p2_random_withdrawals_are_refused_at_no_cost_or_paid_once() {
+    let met = Mutex::new(BTreeMap::<String, usize>::new());
     for_each_seed("withdrawals", async |seed, rounds| {
         let (coins, steps) = steps::generate(seed, rounds);
-        play(&coins, &steps).await;
+        for event in play(&coins, &steps).await {
+            *met.lock().unwrap().entry(event).or_default() += 1;
+        }
         steps.len()
     });
+    println!("withdrawals: so many histories met each event: {:#?}", met.lock().unwrap());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -82,6 +89,19 @@ async fn one_bump_pays_a_chain_after_a_restore_has_lost_the_replacement_of_its_l
     let [first, second] = [0, 1].map(|payee| withdraw(payee, BTC / 100));
     let bump = Step::Ask(vec![Call::Bump { pick: 1, chain: false, rate: Rate::Price(5) }], None);
     play(&[BTC], &[first, second, Step::BackUp, bump, Step::Price(30), Step::Restore]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_withdrawal_is_paid_once_if_a_lagging_standby_is_promoted_after_its_signature() {
+    let call = Call::Withdraw(vec![Payment { payee: 0, sat: BTC / 100 }], Rate::Price(0));
+    let met = play(&[BTC; 8], &[Step::Lag, Step::Ask(vec![call], Some((Moment::Signed, Fault::Promote)))]).await;
+    assert!(met.contains("a promotion after the signature"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_an_unmarked_image_does_not_pay_a_mined_withdrawal_again() {
+    let met = play(&[BTC; 8], &[Step::Image, withdraw(0, BTC / 2), Step::Mine(1), Step::Boot]).await;
+    assert!(met.contains("an image that must notice a withdrawal"));
 }
 
 fn merge() -> Step {

@@ -1,16 +1,17 @@
 //! Takes the steps of a history on a deployment with the protections of `holdfast init`, and shows the judge what happens.
 
-use std::{pin::pin, time::Instant};
+use std::{collections::BTreeSet, pin::pin, time::Instant};
 
-use anyhow::{Error, Result, ensure};
+use anyhow::{Context, Error, Result, ensure};
 use bitcoin::{Address, Amount, OutPoint, Txid, consensus::encode::serialize_hex};
 use futures::future::{Either, select, try_join, try_join_all};
 use holdfast_local::{Deployment, Probe, market::miner, programs::Programs, wait::wait_for};
-use holdfast_proto::node::v1;
+use holdfast_proto::{absence::LONG_BLOCKS, node::v1};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
 use super::{
     clients::{Answer, Clients, Request},
+    copies::{Backup, Image, Standby},
     facts::{FINAL, Facts},
     judge::{Judge, Withdrawal},
     network::Network,
@@ -21,20 +22,24 @@ use super::{
 use crate::money_on_chain::seeds;
 
 /// Plays a history on a wallet with these coins. It goes on after a finding, and panics with all of them at the end.
-pub async fn play(coins_sat: &[u64], steps: &[Step]) {
+/// Returns the rare events that it has met.
+pub async fn play(coins_sat: &[u64], steps: &[Step]) -> BTreeSet<String> {
     let needs_standby =
         steps.iter().any(|step| matches!(step, Step::Crash | Step::Ask(_, Some((_, Fault::KillLeader)))));
     let builder = Deployment::builder().replicas(1 + usize::from(needs_standby)).default_allowance();
+    let opens = steps.iter().any(|step| matches!(step, Step::Ask(calls, _) if matches!(calls[..], [Call::Open(..)])));
+    let builder = builder.counterparties(if opens { &["alice"] } else { &[] });
     let scene = Scene::install(builder.durable(false), Programs::find().unwrap()).await.unwrap();
     let history = async {
         let mut player = Player::start(&scene).await?;
         player.deposit(coins_sat).await?;
         let ended = player.take_all(steps).await;
         player.note(ended.err());
+        player.tell(&format!("met {:?}", player.met));
         ensure!(player.findings.is_empty(), "the first finding may cause the others:\n{}", player.findings.join("\n"));
-        Ok(())
+        Ok(player.met)
     };
-    scene.explain(Box::pin(history).await).unwrap();
+    scene.explain(Box::pin(history).await).unwrap()
 }
 
 struct Player<'a> {
@@ -45,14 +50,21 @@ struct Player<'a> {
     facts: Facts,
     judge: Judge,
     findings: Vec<String>,
+    /// The rare events that have really happened. A step may find nothing to do, and a call may miss its fault.
+    met: BTreeSet<String>,
     backup: Option<Backup>,
+    standby: Option<Standby>,
+    image: Option<Image>,
     began: Instant,
 }
 
-struct Backup {
-    sql: String,
-    /// How many of the signed transactions it surely has.
-    signed: usize,
+/// What a fault has done to the database.
+enum Struck {
+    Nothing,
+    BackedUp(Backup),
+    Lagged(Standby),
+    /// The promoted standby surely has this many of the signed transactions.
+    Promoted(usize),
 }
 
 impl<'a> Player<'a> {
@@ -72,7 +84,10 @@ impl<'a> Player<'a> {
             facts,
             judge: Judge::default(),
             findings: Vec::new(),
+            met: BTreeSet::new(),
             backup: None,
+            standby: None,
+            image: None,
             began,
         })
     }
@@ -92,6 +107,10 @@ impl<'a> Player<'a> {
             let txid = self.scene.bitcoind().pay(&payments).await?;
             self.facts.coins.extend((0..).zip(batch).map(|(vout, sat)| (OutPoint { txid, vout }, *sat)));
         }
+        for peer in self.scene.counterparties() {
+            // A peer accepts a channel only if it can pay for its close.
+            self.scene.bitcoind().pay(&[(peer.new_address().await?, Amount::from_sat(1_000_000))]).await?;
+        }
         self.scene.mine(1).await?;
         self.observe().await
     }
@@ -99,6 +118,9 @@ impl<'a> Player<'a> {
     async fn take_all(&mut self, steps: &[Step]) -> Result<()> {
         for step in steps.iter().chain(&[Step::Rescue, Step::Mine(FINAL), Step::Rescue]) {
             self.take(step).await?;
+            if matches!(step, Step::Boot) {
+                return Ok(());
+            }
         }
         self.repeat_all(Rate::Price(0), |it, _| it.is_accepted).await
     }
@@ -113,7 +135,8 @@ impl<'a> Player<'a> {
                 for call in calls {
                     requests.extend(self.prepare(call).await?);
                 }
-                return self.ask(requests, fault).await.map(drop);
+                self.ask(requests, fault).await?;
+                return if self.judge.is_loss_open { self.recover().await } else { Ok(()) };
             }
             Step::PayeeSpends { pick, count, rate } => self.payee_spends(pick, count, rate).await?,
             Step::Spike(rise) => self.network.spike(rise).await?,
@@ -125,8 +148,12 @@ impl<'a> Player<'a> {
             Step::Mine(blocks) => self.mine(blocks).await?,
             Step::MineOld { pick } => self.mine_old(pick).await?,
             Step::Crash => self.scene.take_over().await?,
-            Step::BackUp => self.backup = Some(self.back_up()?),
+            Step::BackUp => self.backup = Some(Backup::take(self.scene, &self.facts)?),
             Step::Restore => self.restore().await?,
+            Step::Lag => self.standby = Some(Standby::lag(self.scene, &self.facts)?),
+            Step::Promote => self.promote().await?,
+            Step::Image => self.image = Some(Image::take(self.scene, &self.facts).await?),
+            Step::Boot => self.boot().await?,
             Step::Doctor => self.doctor().await?,
             Step::Rescue => self.rescue().await?,
         }
@@ -155,6 +182,7 @@ impl<'a> Player<'a> {
                 })
             }
             Call::Consolidate(rate) => Some(Request::Consolidate { rate: self.network.rate(rate) }),
+            Call::Open(sat, rate) => Some(Request::Open { sat, rate: self.network.rate(rate) }),
         })
     }
 
@@ -180,20 +208,23 @@ impl<'a> Player<'a> {
     /// Makes the requests at the same time, and has the answers judged. Returns the first refusal.
     async fn ask(&mut self, requests: Vec<Request>, fault: Option<(Moment, Fault)>) -> Result<Option<String>> {
         let before = self.facts.clone();
-        let (answers, backup) = self.disturbed(&requests, fault).await?;
-        self.backup = backup.or(self.backup.take());
+        let (answers, struck) = self.disturbed(&requests, fault).await?;
         let calls: Vec<_> = requests.into_iter().zip(answers).collect();
         for (request, answer) in &calls {
             self.tell(&format!("{request:?}: {answer}"));
         }
         self.observe().await?;
+        self.note_opens(&calls);
+        self.note_fault(struck, fault.map(|(moment, _)| moment));
         for (request, answer) in &calls {
             let Answer::Sent(txid, _) = *answer else { continue };
             ensure!(self.facts.signed.contains(&txid), "{request:?} got {txid}, which was never signed");
             // bitcoind cannot test a package before it is signed, so one below the floor stays outside.
             let is_cheap_package = matches!(request, Request::Bump { rate, .. } if (*rate as f64) < before.floor)
                 && self.facts.package(txid).len() > 1;
-            if !before.signed.contains(&txid) && !is_cheap_package {
+            // The leader that has answered may have ended before its broadcast.
+            let is_lost = self.facts.forgotten.contains(&txid);
+            if !before.signed.contains(&txid) && !is_cheap_package && !is_lost {
                 let relayed = self.relayed(txid).await;
                 self.note(relayed.err());
             }
@@ -203,18 +234,43 @@ impl<'a> Player<'a> {
         Ok(calls.into_iter().find_map(|(_, answer)| if let Answer::Refused(why) = answer { Some(why) } else { None }))
     }
 
+    fn note_opens(&mut self, calls: &[(Request, Answer)]) {
+        for (_, answer) in calls.iter().filter(|(request, _)| matches!(request, Request::Open { .. })) {
+            if let Answer::Sent(txid, _) = answer {
+                self.facts.fundings.insert(*txid);
+                self.meet("a channel opens");
+            } else {
+                self.meet("an open is refused");
+            }
+        }
+    }
+
+    fn note_fault(&mut self, struck: Struck, moment: Option<Moment>) {
+        match struck {
+            Struck::Nothing => {}
+            Struck::BackedUp(backup) => self.backup = Some(backup),
+            Struck::Lagged(standby) => {
+                self.standby = Some(standby);
+                self.meet("the standby lags from within a withdrawal");
+            }
+            Struck::Promoted(signed) => {
+                self.lose(signed);
+                self.meet(match moment {
+                    Some(Moment::Signed | Moment::Delivered(_)) => "a promotion after the signature",
+                    _ => "a promotion before the signature",
+                });
+            }
+        }
+    }
+
     /// Waits for the answers, and lets the fault strike if a call reaches its moment.
-    async fn disturbed(
-        &self,
-        requests: &[Request],
-        fault: Option<(Moment, Fault)>,
-    ) -> Result<(Vec<Answer>, Option<Backup>)> {
+    async fn disturbed(&self, requests: &[Request], fault: Option<(Moment, Fault)>) -> Result<(Vec<Answer>, Struck)> {
         let answers = pin!(try_join_all(requests.iter().map(|request| self.clients.ask(request))));
-        let Some((moment, fault)) = fault else { return Ok((answers.await?, None)) };
+        let Some((moment, fault)) = fault else { return Ok((answers.await?, Struck::Nothing)) };
         let (leader, _) = self.scene.leader().await?;
         let (held, answers) = match select(self.tap.trap(moment), answers).await {
-            Either::Left(trapped) => trapped,
-            Either::Right((answers, _)) => return Ok((answers?, None)),
+            Either::Left((held, answers)) => (held?, answers),
+            Either::Right((answers, _)) => return Ok((answers?, Struck::Nothing)),
         };
         self.tell(&format!("{fault:?} when {moment:?}"));
         let strike = async {
@@ -231,9 +287,15 @@ impl<'a> Player<'a> {
                     self.scene.signer().start().await?;
                 }
                 Fault::LoseMessage => drop(held),
-                Fault::BackUp => return self.back_up().map(Some),
+                Fault::BackUp => return Backup::take(self.scene, &self.facts).map(Struck::BackedUp),
+                Fault::Lag => return Standby::lag(self.scene, &self.facts).map(Struck::Lagged),
+                Fault::Promote => {
+                    let standby = self.standby.as_ref().context("no standby lags")?;
+                    standby.promote(self.scene, || _ = held.send(())).await?;
+                    return Ok(Struck::Promoted(standby.signed));
+                }
             }
-            anyhow::Ok(None)
+            anyhow::Ok(Struck::Nothing)
         };
         try_join(answers, strike).await
     }
@@ -304,28 +366,73 @@ impl<'a> Player<'a> {
         self.observe().await
     }
 
-    fn back_up(&self) -> Result<Backup> {
-        Ok(Backup { sql: self.scene.postgres().dump()?, signed: self.facts.signed.len() })
+    async fn restore(&mut self) -> Result<()> {
+        let Some(backup) = self.backup.take() else { return Ok(()) };
+        backup.restore(self.scene).await?;
+        self.meet("a restore");
+        self.lose(backup.signed);
+        self.recover().await
     }
 
-    async fn restore(&mut self) -> Result<()> {
-        let scene = self.scene;
-        let Some(backup) = self.backup.take() else { return Ok(()) };
-        scene.replicas().iter().try_for_each(|replica| replica.kill())?;
-        scene.postgres().lose_database().await?;
-        scene.postgres().client().await?.batch_execute(&backup.sql).await?;
-        self.facts.forgotten.extend(&self.facts.signed[backup.signed..]);
-        scene.start_replicas().await?;
-        scene.synced().await?;
-        let is_behind = !scene.info().await?.database_behind.is_empty();
+    async fn promote(&mut self) -> Result<()> {
+        let Some(standby) = self.standby.take() else { return Ok(()) };
+        standby.promote(self.scene, || {}).await?;
+        self.meet("a promotion between calls");
+        self.lose(standby.signed);
+        self.recover().await
+    }
+
+    /// Notes that the database has returned to a copy with this many signed transactions.
+    fn lose(&mut self, signed: usize) {
+        self.facts.forgotten.extend(&self.facts.signed[signed..]);
+        self.judge.is_loss_open = true;
+        // The other copies may be of the history that has just ended.
+        (self.backup, self.standby) = (None, None);
+    }
+
+    /// Does what the manual says after a loss of commits. Clients repeat their calls before the operator acts, too.
+    async fn recover(&mut self) -> Result<()> {
+        self.scene.synced().await?;
+        let is_behind = self.is_held().await?;
         if is_behind {
-            scene.ok(&["database", "accept-loss", "--yes"]);
+            self.repeat_all(Rate::Lowest, |it, facts| it.is_accepted && it.is_lost(facts)).await?;
+            self.scene.ok(&["database", "accept-loss", "--yes"]);
         }
-        self.repeat_all(Rate::Lowest, |it, _| it.is_accepted).await?;
+        self.judge.is_loss_open = false;
+        self.repeat_all(Rate::Lowest, |it, _| it.is_accepted || it.is_in_doubt).await?;
         if is_behind {
-            scene.ok(&["database", "decide", "--rest", "--failed"]);
+            self.scene.ok(&["database", "decide", "--rest", "--failed"]);
         }
         Ok(())
+    }
+
+    async fn boot(&mut self) -> Result<()> {
+        let image = self.image.take().context("no image was taken")?;
+        // The node may stay held.
+        self.scene.skip_last_ledger_check();
+        image.boot(self.scene).await?;
+        self.lose(image.database.signed);
+        self.observe().await?;
+        if self.judge.hear_boot(&self.facts, &image.coins) {
+            self.meet("an image that must notice a withdrawal");
+            // Only after a long absence does the node read the mempool before its first withdrawal.
+            if self.scene.bitcoind().height().await? < image.height + LONG_BLOCKS {
+                let is_held = async || Ok(Probe::when(self.is_held().await?, (), || "it takes requests".into()));
+                wait_for("the node to notice the lost withdrawal", PROMPT, is_held).await?;
+            }
+        }
+        if self.judge.withdrawals.iter().any(|it| it.is_exempt) {
+            self.meet("an image that cannot notice a withdrawal");
+        }
+        self.repeat_all(Rate::Price(0), |it, facts| it.is_accepted && it.is_lost(facts)).await?;
+        if self.is_held().await? {
+            self.scene.ok(&["database", "accept-loss", "--yes"]);
+        }
+        self.repeat_all(Rate::Price(0), |it, _| it.is_accepted).await
+    }
+
+    async fn is_held(&self) -> Result<bool> {
+        Ok(!self.scene.info().await?.database_behind.is_empty())
     }
 
     async fn doctor(&self) -> Result<()> {
@@ -383,6 +490,10 @@ impl<'a> Player<'a> {
         if self.findings.len() > known {
             self.tell(&format!("  {}; the logs are in {}", self.facts.summary(), self.scene.logs().display()));
         }
+    }
+
+    fn meet(&mut self, event: &str) {
+        self.met.insert(event.to_owned());
     }
 
     fn tell(&self, what: &str) {

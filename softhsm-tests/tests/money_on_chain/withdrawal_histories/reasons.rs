@@ -19,9 +19,14 @@ const OUTPUT_VB: u64 = 43;
 const BASE_VB: u64 = 13 + OUTPUT_VB;
 /// The default of `rules.onchain_max_fee_rate_sat_per_vb`.
 const HIGHEST_RATE: u64 = 1000;
+/// The default reserve of one channel.
+const RESERVE_SAT: u64 = 329_400;
 
 pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
-    let (Request::Withdraw { rate, .. } | Request::Bump { rate, .. } | Request::Consolidate { rate }) = *request;
+    let (Request::Withdraw { rate, .. }
+    | Request::Bump { rate, .. }
+    | Request::Consolidate { rate }
+    | Request::Open { rate, .. }) = *request;
     if why.contains("fee not met") && (rate as f64) < facts.floor {
         return true;
     }
@@ -35,7 +40,16 @@ pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
         Request::Withdraw { payments, .. } => is_true_of_withdrawal(facts, payments, rate, why),
         Request::Bump { txid, chain, .. } => is_true_of_bump(facts, *txid, *chain, rate, why),
         Request::Consolidate { .. } => false,
+        Request::Open { sat, .. } => is_true_of_open(facts, *sat, rate, why),
     }
+}
+
+/// An open may be told to wait for a block if the confirmed coins cannot pay for it and for its reserve.
+fn is_true_of_open(facts: &Facts, sat: u64, rate: u64, why: &str) -> bool {
+    let confirmed = spare_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid));
+    let money_sat: u64 = confirmed.map(|(_, sat)| sat.saturating_sub(rate * INPUT_VB)).sum();
+    let is_about_coins = why.contains("-unconfirmed") || why.contains("the wallet can spend only");
+    is_about_coins && money_sat < sat + RESERVE_SAT + rate * (BASE_VB + 2 * OUTPUT_VB)
 }
 
 fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &str) -> bool {
@@ -49,6 +63,9 @@ fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &s
         let has_replacement = facts.signed.iter().any(|txid| facts.is_open(*txid) && is_contested(facts, *txid));
         let is_wasteful = |inputs: u64| has_replacement && inputs > 4 && inputs * INPUT_VB * rate > amount_sat / 100;
         return has_change && inputs.is_none_or(is_wasteful);
+    }
+    if why.contains("reserve") {
+        return !facts.fundings.is_empty() && inputs.is_none_or(|inputs| inputs > 20);
     }
     lacks_money(why) && inputs.is_none()
 }
@@ -79,7 +96,7 @@ fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str)
     }
     let is_kept = |coin: &OutPoint| !facts.spenders(*coin).iter().any(|spender| replaced.contains(spender));
     let change = facts.coins.iter().filter(|(coin, _)| replaced.contains(&coin.txid) && is_kept(coin));
-    let further = free_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid));
+    let further = spare_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid));
     let money_sat = change.map(|(_, sat)| *sat).chain(further.map(|(_, sat)| sat.saturating_sub(2 * rate * INPUT_VB)));
     lacks_money(why) && money_sat.sum::<u64>() < rate * size_vb(facts, &cluster) + fees_sat(facts, &cluster)
 }
@@ -108,7 +125,7 @@ fn lacks_money(why: &str) -> bool {
 
 /// How many coins pay `sat` in a transaction that bitcoind would surely take. Returns `None` if the wallet lacks them.
 fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
-    let (confirmed, change): (Vec<_>, Vec<_>) = free_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
+    let (confirmed, change): (Vec<_>, Vec<_>) = spare_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
     let after_ancestors = |(coin, sat): (OutPoint, u64)| {
         let cluster = facts.cluster(coin.txid, |other| facts.mempool.contains(&other));
         let is_usable = cluster.len() < facts.cluster_limit && !is_contested(facts, coin.txid);
@@ -123,6 +140,20 @@ fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
         sum += value.saturating_sub(rate * INPUT_VB);
         (sum >= sat).then_some(count)
     })
+}
+
+/// The free coins, without the confirmed ones that hold the channels' reserve: the smallest that suffices, or else the
+/// largest ones.
+fn spare_coins(facts: &Facts) -> impl Iterator<Item = (OutPoint, u64)> {
+    let (mut confirmed, change): (Vec<_>, Vec<_>) =
+        free_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
+    confirmed.sort_by_key(|(_, sat)| *sat);
+    let mut missing_sat = RESERVE_SAT * facts.fundings.len() as u64;
+    while missing_sat > 0 && !confirmed.is_empty() {
+        let place = confirmed.partition_point(|(_, sat)| *sat < missing_sat).min(confirmed.len() - 1);
+        missing_sat = missing_sat.saturating_sub(confirmed.remove(place).1);
+    }
+    confirmed.into_iter().chain(change)
 }
 
 /// The coins that bitcoind knows, and that no signed transaction can spend any more.

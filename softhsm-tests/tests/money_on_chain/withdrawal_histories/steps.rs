@@ -2,6 +2,8 @@
 //!
 //! A `pick` selects one of the candidates that exist when the step is taken. Without a candidate, the step does nothing.
 
+use std::ops::Range;
+
 use fastrand::Rng;
 
 pub const BTC: u64 = 100_000_000;
@@ -32,9 +34,19 @@ pub enum Step {
     BackUp,
     /// Restores the newest backup as the manual says, and repeats the withdrawals.
     Restore,
+    /// The asynchronous standby of Postgres receives nothing from now on.
+    Lag,
+    /// The primary dies under the running replicas, and that standby is promoted. The rest is as in a restore.
+    Promote,
+    /// Takes an image of database and guard.
+    Image,
+    /// Boots that image without marking it, and repeats the withdrawals. This ends the history, because the clients
+    /// must then settle by hand what the image lacks.
+    Boot,
     /// The doctor must name the command that pays a dropped chain.
     Doctor,
-    /// The operator bumps each stuck chain once. Then the next block must pay everybody. Every history ends with this.
+    /// The operator bumps each stuck chain once. Then the next block must pay everybody. A history ends with this
+    /// or with a boot.
     Rescue,
 }
 
@@ -51,6 +63,8 @@ pub enum Call {
         rate: Rate,
     },
     Consolidate(Rate),
+    /// Opens a channel of this many satoshi.
+    Open(u64, Rate),
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -89,20 +103,43 @@ pub enum Fault {
     LoseMessage,
     /// Takes a backup, so that a restore finds the call half done.
     BackUp,
+    /// The same for a failover.
+    Lag,
+    /// Only for a single withdrawal.
+    Promote,
 }
 
 /// Returns the wallet's coins in satoshi, and the steps of up to `rounds` rounds.
 pub fn generate(seed: u64, rounds: u64) -> (Vec<u64>, Vec<Step>) {
     let mut generator = Generator { rng: Rng::with_seed(seed), payments: Vec::new() };
     let coins = generator.coins(seed);
+    // For 90 days after an accepted loss, the node takes no payment for the proof of an image. So these have no other loss.
+    let boots_image = rounds > 1 && seed.is_multiple_of(3);
     let mut steps = Vec::new();
     // Short histories are more likely, because each tries another wallet.
     for _ in 0..generator.rng.u64(1..=rounds).min(generator.rng.u64(1..=rounds)) {
         // CI plays one round, and has scripts for the losses.
-        if rounds > 1 {
-            steps.extend(generator.loss());
+        if rounds == 1 {
+            steps.extend(generator.round(Some([Step::BackUp, Step::Restore])));
+            continue;
         }
-        steps.extend(generator.round());
+        let mut round = if boots_image {
+            generator.round(None)
+        } else {
+            steps.extend(generator.failover());
+            if generator.rng.bool() {
+                steps.extend(generator.loss());
+            }
+            let loss = if generator.rng.bool() { [Step::BackUp, Step::Restore] } else { [Step::Lag, Step::Promote] };
+            generator.round(Some(loss))
+        };
+        if generator.rng.bool() {
+            round.insert(generator.rng.usize(1..round.len()), generator.open());
+        }
+        steps.extend(round);
+    }
+    if boots_image {
+        steps.extend(generator.image());
     }
     (coins, steps)
 }
@@ -126,8 +163,9 @@ impl Generator {
         coins
     }
 
-    /// A chain of withdrawals, and then each kind of trouble in a random order.
-    fn round(&mut self) -> Vec<Step> {
+    /// A chain of withdrawals, and then each kind of trouble in a random order. Half of the rounds also get the two steps
+    /// of `loss`: the first makes a copy, and the second returns to it.
+    fn round(&mut self, loss: Option<[Step; 2]>) -> Vec<Step> {
         let mut steps = Vec::new();
         for _ in 0..self.rng.u32(3..7) {
             let rate = if self.rng.u8(..4) == 0 { Rate::Price(0) } else { Rate::Floor };
@@ -151,10 +189,12 @@ impl Generator {
         }
         self.rng.shuffle(&mut trouble);
         steps.extend(trouble);
-        if self.rng.bool() {
-            let backup = self.rng.usize(..steps.len() / 2);
-            steps.insert(backup, Step::BackUp);
-            steps.insert(self.rng.usize(backup + 2..=steps.len()), Step::Restore);
+        if let Some([copy, go_back]) = loss
+            && self.rng.bool()
+        {
+            let copied = self.rng.usize(..steps.len() / 2);
+            steps.insert(copied, copy);
+            steps.insert(self.rng.usize(copied + 2..=steps.len()), go_back);
         }
         if self.rng.u8(..4) > 0 {
             steps.push(Step::Rescue);
@@ -167,8 +207,7 @@ impl Generator {
 
     /// A backup returns while a chain and its replacement are unconfirmed. A round seldom gets there by chance.
     fn loss(&mut self) -> Vec<Step> {
-        let mut steps: Vec<_> =
-            (0..self.rng.u32(1..4)).map(|_| Step::Ask(vec![self.withdrawal(Rate::Floor)], None)).collect();
+        let mut steps = self.withdrawals(1..4);
         steps.push(Step::Ask(vec![Call::Bump { pick: self.pick(), chain: true, rate: Rate::Price(1) }], None));
         steps.insert(self.rng.usize(..steps.len()), Step::BackUp);
         let mut trouble = vec![
@@ -180,6 +219,45 @@ impl Generator {
         ];
         self.rng.shuffle(&mut trouble);
         [steps, trouble, vec![Step::Rescue, Step::Calm]].concat()
+    }
+
+    /// The standby falls behind, or is promoted, between the steps of one withdrawal.
+    fn failover(&mut self) -> Vec<Step> {
+        // After the order is admitted, the withdrawal has no commit that a promotion could lose.
+        let moments = [Moment::Requested, Moment::Signed, Moment::Delivered(self.rng.u64(..30))];
+        let moment = moments[self.rng.usize(..moments.len())];
+        let others = self.withdrawals(0..2);
+        let call = vec![self.withdrawal(Rate::Floor)];
+        let mut steps = match self.rng.u8(..4) {
+            0 => [vec![Step::Ask(call, Some((moment, Fault::Lag)))], others].concat(),
+            _ => [vec![Step::Lag], others, vec![Step::Ask(call, Some((moment, Fault::Promote)))]].concat(),
+        };
+        // A call that is refused never reaches its moment.
+        steps.push(Step::Promote);
+        steps
+    }
+
+    /// An image returns after withdrawals, which are mined, dropped, replaced or still in the mempool by then.
+    fn image(&mut self) -> Vec<Step> {
+        let mut trouble = vec![
+            Step::Spike(self.rng.u64(10..30)),
+            Step::Mine(self.rng.u32(1..12)),
+            Step::Ask(vec![Call::Bump { pick: self.pick(), chain: true, rate: Rate::Price(1) }], None),
+            Step::Ask(vec![Call::Consolidate(Rate::Price(1))], None),
+            Step::Ask(vec![self.withdrawal(Rate::Price(1))], None),
+        ];
+        self.rng.shuffle(&mut trouble);
+        trouble.truncate(self.rng.usize(..=trouble.len()));
+        [vec![Step::Image], self.withdrawals(1..4), trouble, vec![Step::Boot]].concat()
+    }
+
+    fn open(&mut self) -> Step {
+        let rate = if self.rng.bool() { Rate::Floor } else { Rate::Price(1) };
+        Step::Ask(vec![Call::Open(self.rng.u64(BTC / 200..BTC / 20), rate)], None)
+    }
+
+    fn withdrawals(&mut self, count: Range<u32>) -> Vec<Step> {
+        (0..self.rng.u32(count)).map(|_| Step::Ask(vec![self.withdrawal(Rate::Floor)], None)).collect()
     }
 
     fn ask(&mut self, calls: Vec<Call>) -> Step {
