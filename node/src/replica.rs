@@ -23,6 +23,7 @@ mod own_address;
 mod preimages;
 mod prepare;
 mod receipts;
+mod roles;
 mod signers;
 mod step_down;
 #[cfg(test)]
@@ -173,7 +174,7 @@ impl Replica {
             peers_runtime: Aside::start("holdfast-peers").map_err(ReplicaError::Thread)?,
             front_calls: Arc::default(),
             feed: Arc::new(Feed::new(config.postgres.clone())),
-            operators: Arc::new(config.operators.clone()),
+            operators: Arc::new(Operators::new(config.operators.clone())),
             chain: tokio::sync::Mutex::new(Some(RecentChain::default())),
             copy: tokio::sync::Mutex::default(),
             rechecks: follow::Rechecks::default(),
@@ -222,6 +223,15 @@ impl Replica {
             self.aside.spawn(self.clone().keep_rehearsing_scans()),
         ];
         let _stop = watching.map(|task| AbortOnDrop(task.abort_handle()));
+        let leadership = tokio::select! {
+            won = self.stand_by() => won?,
+            never = self.follow_roles() => match never {},
+        };
+        self.crash_reporter(leadership.term).catch_panics();
+        self.lead(leadership, fronts).await
+    }
+
+    async fn stand_by(self: &Arc<Self>) -> Result<Leadership, ReplicaError> {
         // Check this before migrating, because a migration cannot be undone, and not during a takeover, which must be
         // fast.
         self.must_fit().await?;
@@ -229,19 +239,16 @@ impl Replica {
         // Not earlier: Postgres has answered, so the network is up.
         let api_address = own_address::api_address(&self.config).await.to_string();
         let info = ReplicaInfo { name: self.name.clone(), api_address, peer_address: self.peer_address() };
-        let following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
+        let _following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
         let passes = step_down::Passes::default();
         // Only a replica that can follow the chain waits for the lock.
-        let leadership = loop {
+        loop {
             self.until_chain_is_usable().await;
             tokio::select! {
-                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => break won?,
+                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => return Ok(won?),
                 () = self.until_chain_is_unusable() => {}
             }
-        };
-        drop(following);
-        self.crash_reporter(leadership.term).catch_panics();
-        self.lead(leadership, fronts).await
+        }
     }
 
     /// Hands over the lead, if this replica has it. Call this before the process exits.
@@ -284,10 +291,14 @@ impl Replica {
         let (stop, stopped) = oneshot::channel();
         let store = self.feed.woken_by(Measured::new(prepared.store, prepared.times.clone()));
         commit_on_a_thread(committer, store, self.config.commits.interval, stopped, self.crash_reporter(term));
+        let start = async {
+            self.store_roles(&node).await;
+            background.start().await
+        };
         let mut tasks = tokio::select! {
             lost = leadership.lost() => end(&lost),
             Some(why) = lacks.recv() => end(&why),
-            tasks = background.start() => tasks,
+            tasks = start => tasks,
         };
         self.lead_fronts(fronts, node.hub(), &mut tasks)?;
         let (feed, keep) = (self.feed.clone(), self.config.events.keep);

@@ -31,7 +31,7 @@ use holdfast_proto::{error::Error, node::v1};
 pub use events::{EventPage, EventSource, LOOK};
 pub use health::serve_health;
 pub use metrics::Metrics;
-pub use operators::Operators;
+pub use operators::{Operators, Roles};
 pub use ops::{LeaderCalls, NodeOps, caller};
 pub use paging::Rows;
 pub use service::serve;

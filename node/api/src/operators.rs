@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, PoisonError, RwLock},
+    sync::{PoisonError, RwLock},
 };
 
 pub use holdfast_proto::roles::{OperatorRole, required};
@@ -10,29 +10,24 @@ use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
 };
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
-/// The `[operators]` table, and the certificates that were revoked since.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(try_from = "Table")]
+/// Decides which calls an operator may make, by their role and by the certificates that were revoked.
+#[derive(Debug)]
 pub struct Operators {
-    unlisted: OperatorRole,
-    roles: BTreeMap<String, OperatorRole>,
-    /// These operators may screen channels without being admins.
-    screeners: BTreeSet<String>,
-    revoked: Arc<RwLock<BTreeSet<String>>>,
+    /// `None` while a replica without the table `[operators]` has not looked for the stored one.
+    roles: RwLock<Option<Roles>>,
+    revoked: RwLock<BTreeSet<String>>,
 }
 
-/// Without the table, every operator certificate has all rights.
-impl Default for Operators {
-    fn default() -> Self {
-        Self {
-            unlisted: OperatorRole::Admin,
-            roles: BTreeMap::new(),
-            screeners: BTreeSet::new(),
-            revoked: Arc::default(),
-        }
-    }
+/// The table `[operators]`. Leaders store it with the same keys.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(try_from = "Table")]
+pub struct Roles {
+    pub unlisted: OperatorRole,
+    pub roles: BTreeMap<String, OperatorRole>,
+    /// These operators may screen channels without being admins.
+    pub screeners: BTreeSet<String>,
 }
 
 #[derive(Deserialize)]
@@ -45,7 +40,7 @@ struct Table {
     screeners: BTreeSet<String>,
 }
 
-impl TryFrom<Table> for Operators {
+impl TryFrom<Table> for Roles {
     type Error = String;
 
     fn try_from(Table { unlisted, roles, screeners }: Table) -> Result<Self, String> {
@@ -57,15 +52,19 @@ impl TryFrom<Table> for Operators {
         if unlisted == OperatorRole::None && roles.values().all(|role| *role == OperatorRole::None) {
             return Err("[operators] lets nobody in: give somebody a role in [operators.roles], or set unlisted".into());
         }
-        let operators = Self { unlisted, roles, screeners, revoked: Arc::default() };
-        if let Some(name) = operators.screeners.iter().find(|name| !operators.roles.contains_key(*name)) {
+        if let Some(name) = screeners.iter().find(|name| !roles.contains_key(*name)) {
             return Err(format!("operators.screeners: `{name}` has no role: give it one in [operators.roles]"));
         }
-        Ok(operators)
+        Ok(Self { unlisted, roles, screeners })
     }
 }
 
-impl Operators {
+impl Roles {
+    /// The roles of a node that has never had the table: every operator's certificate has all rights.
+    pub fn all_admins() -> Self {
+        Self { unlisted: OperatorRole::Admin, roles: BTreeMap::new(), screeners: BTreeSet::new() }
+    }
+
     pub fn role_of(&self, name: &str) -> OperatorRole {
         self.roles.get(name).copied().unwrap_or(self.unlisted)
     }
@@ -83,6 +82,23 @@ impl Operators {
     pub fn spenders(&self) -> impl Iterator<Item = &str> {
         self.roles.iter().filter(|(_, role)| **role >= OperatorRole::Spend).map(|(name, _)| name.as_str())
     }
+}
+
+impl Operators {
+    /// Without `roles`, operators may only read, until [`Self::adopt`] is called.
+    pub fn new(roles: Option<Roles>) -> Self {
+        Self { roles: RwLock::new(roles), revoked: RwLock::default() }
+    }
+
+    /// The roles in force, if they are known.
+    pub fn roles(&self) -> Option<Roles> {
+        self.with_roles(Roles::clone)
+    }
+
+    /// Applies these roles from now on, also on open connections.
+    pub fn adopt(&self, roles: Roles) {
+        *self.roles.write().unwrap_or_else(PoisonError::into_inner) = Some(roles);
+    }
 
     /// Refuses exactly these identities from now on, whatever their role.
     pub fn revoke(&self, identities: BTreeSet<String>) {
@@ -97,7 +113,7 @@ impl Operators {
             )));
         };
         if method == "ScreenChannels" && caller.role == Role::Operator {
-            return match self.screeners.contains(&caller.name) {
+            return match self.with_roles(|roles| roles.screeners.contains(&caller.name)).unwrap_or(false) {
                 true => self.admit(caller, method, OperatorRole::Read, false),
                 false => self.admit(caller, "without an entry in operators.screeners, ScreenChannels", needed, false),
             };
@@ -115,17 +131,32 @@ impl Operators {
             return Err(Error::refused("identity", format!("the certificate of {caller} was revoked")));
         }
         match caller.role {
-            Role::Operator => {
-                let (name, has) = (&caller.name, self.role_of(&caller.name));
-                if has >= needed {
-                    return Ok(());
+            Role::Operator => match self.with_roles(|roles| roles.role_of(&caller.name)) {
+                Some(has) if has >= needed => Ok(()),
+                Some(has) => {
+                    let why = format!("{what} needs the role {needed}, and operator {} has {has}", caller.name);
+                    Err(Error::refused("identity", why))
                 }
-                let why = format!("{what} needs the role {needed}, and operator {name} has {has}");
-                Err(Error::refused("identity", why))
-            }
+                None if needed <= OperatorRole::Read => Ok(()),
+                // A refusal would be final, and the caller may well have the role.
+                None => Err(Error::unavailable(
+                    "this replica has no table [operators], and has not read the stored roles from Postgres yet",
+                )),
+            },
             Role::Replica if replicas => Ok(()),
             role => Err(Error::refused("identity", format!("{what} is not open to a {role}"))),
         }
+    }
+
+    fn with_roles<T>(&self, read: impl FnOnce(&Roles) -> T) -> Option<T> {
+        self.roles.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(read)
+    }
+}
+
+#[cfg(test)]
+impl Default for Operators {
+    fn default() -> Self {
+        Self::new(Some(Roles::all_admins()))
     }
 }
 
@@ -140,7 +171,7 @@ mod tests {
 
     const CONTRACT: &str = include_str!("../../../proto/proto/holdfast/node/v1/node.proto");
 
-    fn table(text: &str) -> Result<Operators, String> {
+    fn table(text: &str) -> Result<Roles, String> {
         toml::from_str(text).map_err(|error: toml::de::Error| error.to_string())
     }
 
@@ -176,8 +207,25 @@ mod tests {
     }
 
     #[test]
+    fn until_it_knows_the_roles_a_replica_grants_only_reading_and_refuses_nothing_for_good() {
+        let operators = Operators::new(None);
+        let ann = caller(Role::Operator, "ann");
+        for (method, needed) in holdfast_proto::roles::CALLS {
+            match operators.authorise(&ann, method) {
+                Ok(()) => assert!(*needed <= OperatorRole::Read, "{method}"),
+                Err(error) => assert!(matches!(error, Error::Unavailable { .. }), "{method}: {error}"),
+            }
+        }
+        assert!(operators.authorise(&ann, "Diagnose").is_ok());
+        operators.adopt(table("roles.ann = 'spend'").unwrap());
+        assert!(operators.authorise(&ann, "SendCoins").is_ok());
+        assert!(matches!(operators.authorise(&ann, "CloseChannel"), Err(Error::Refused { .. })));
+        assert!(matches!(operators.authorise(&caller(Role::Operator, "eve"), "Diagnose"), Err(Error::Refused { .. })));
+    }
+
+    #[test]
     fn without_a_table_all_operators_are_admins_and_with_one_only_those_listed_have_rights() {
-        assert_eq!(Operators::default().role_of("anybody"), OperatorRole::Admin);
+        assert_eq!(Roles::all_admins().role_of("anybody"), OperatorRole::Admin);
         let some = table("[roles]\nshop = \"invoice\"\nlost = \"none\"").unwrap();
         assert_eq!(some.role_of("shop"), OperatorRole::Invoice);
         assert_eq!(some.role_of("lost"), OperatorRole::None);
@@ -207,7 +255,7 @@ mod tests {
     #[test]
     fn a_screener_gains_the_right_to_screen_and_no_other() {
         let roles = "roles = { gateway = 'invoice', shop = 'invoice', lost = 'none', ann = 'admin' }";
-        let operators = table(&format!("screeners = ['gateway', 'lost']\n{roles}")).unwrap();
+        let operators = Operators::new(Some(table(&format!("screeners = ['gateway', 'lost']\n{roles}")).unwrap()));
         let may = |name: &str, method: &str| operators.authorise(&caller(Role::Operator, name), method).is_ok();
         let calls = holdfast_proto::roles::CALLS.iter().map(|(method, _)| *method);
         let gained: Vec<_> = calls.filter(|method| may("gateway", method) != may("shop", method)).collect();
@@ -218,8 +266,9 @@ mod tests {
 
     #[test]
     fn each_role_includes_those_before_it() {
-        let operators =
+        let roles =
             table("[roles]\nn = \"none\"\nr = \"read\"\ni = \"invoice\"\ns = \"spend\"\na = \"admin\"").unwrap();
+        let operators = Operators::new(Some(roles));
         for (method, names) in
             [("ListPayments", "risa"), ("CreateInvoice", "isa"), ("SendCoins", "sa"), ("CloseChannel", "a")]
         {

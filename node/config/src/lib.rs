@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::Network;
-use holdfast_api::Operators;
+use holdfast_api::Roles;
 use holdfast_chain::{BitcoindAuth, Endpoint};
 use holdfast_input::config::{self, Config, Document, TlsConfig};
 pub use holdfast_input::config::{ConfigError, sources};
@@ -67,8 +67,8 @@ pub struct NodeConfig {
     pub routing: RoutingPolicy,
     pub api: ApiConfig,
     pub health: Option<HealthConfig>,
-    #[serde(default)]
-    pub operators: Operators,
+    /// Without the table, the replica uses the one that a leader has stored.
+    pub operators: Option<Roles>,
     #[serde(default)]
     pub events: EventsConfig,
     #[serde(default)]

@@ -26,6 +26,7 @@ fn the_printed_default_parses() {
     let config = parse(COMMENTED_DEFAULT).unwrap();
     assert_eq!(config.network, Network::Bitcoin);
     assert_eq!(config.api.advertise, None);
+    assert_eq!(config.operators, None, "a copy of the example must not replace the stored roles");
     assert_eq!(config.bitcoind[0].auth, BitcoindAuth::Cookie("/var/lib/bitcoind/.cookie".into()));
 }
 
@@ -91,7 +92,6 @@ fn unknown_keys_are_errors_in_every_table() {
         "[gossip]",
         "[api]",
         "[health]",
-        "[operators]",
         "[events]",
         "[telemetry]",
     ] {
@@ -123,8 +123,9 @@ fn an_error_says_what_is_wrong() {
         ("#deposit_confirmations = 6", "deposit_confirmations = 0", "from 1 to 144"),
         ("#interval_ms = 0", "interval_ms = 201", "from 0 to 200, is 201"),
         ("#keep_days = 30", "keep_days = 0", "from 1 to 36500"),
-        ("unlisted = \"admin\"", "unlisted = \"none\"", "lets nobody in"),
-        ("unlisted = \"admin\"", "unlisted = \"root\"", "root"),
+        ("# [operators]", "[operators]\nunlisted = \"none\"", "lets nobody in"),
+        ("# [operators]", "[operators]\nunlisted = \"root\"", "root"),
+        ("# [operators]", "[operators]\nsurprise = 1", "surprise"),
     ] {
         let error = changed(from, to).unwrap_err();
         assert!(error.contains(says), "{to}: {error}");

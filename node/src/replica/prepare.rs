@@ -59,6 +59,7 @@ impl Replica {
                 (keys, opened)
             }
         };
+        self.load_roles(&warm)?;
         if let Some(mark) = warm.record(&LightningNode::mark_key()) {
             heartbeat.keep(mark);
         }

@@ -182,6 +182,20 @@ impl LightningNode {
         }
     }
 
+    /// The key of the record that [`Self::keep_roles`] writes.
+    pub fn roles_key() -> KvKey {
+        KvKey { primary: "operators".to_owned(), secondary: String::new(), key: "roles".to_owned() }
+    }
+
+    /// Stores the operators' roles for replicas that have none, and returns when they are committed.
+    pub async fn keep_roles(&self, roles: Vec<u8>) {
+        let KvKey { primary, key, .. } = Self::roles_key();
+        if self.onchain.kv.get(&primary, &key).as_ref() != Some(&roles) {
+            self.onchain.kv.put(&primary, &key, roles);
+            self.calls.queue().committed().await;
+        }
+    }
+
     /// One page of the network graph.
     pub fn describe_graph(&self, request: &v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
         self.intake.describe(request)

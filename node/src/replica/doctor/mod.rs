@@ -23,7 +23,7 @@ use std::{
 };
 
 use futures::future::{OptionFuture, join_all};
-use holdfast_api::Backend;
+use holdfast_api::{Backend, Roles};
 use holdfast_doctor::{self as doctor, Asked, Check};
 use holdfast_lightning::LightningNode;
 use holdfast_ops::memory;
@@ -171,8 +171,9 @@ impl Replica {
                 .err()
                 .map(|why| TLS_FILES.found(&us, why.to_string())),
         );
-        findings.extend(caps::judge(&signers, self.operators.spenders()));
-        if self.operators.lets_anybody_spend() {
+        let roles = self.operators.roles();
+        findings.extend(caps::judge(&signers, roles.iter().flat_map(Roles::spenders)));
+        if roles.is_some_and(|roles| roles.lets_anybody_spend()) {
             findings.push(ROLES.found("operators", "every operator's certificate may spend"));
         }
         let rehearsals: Vec<_> = attempts.into_iter().map(|attempt| attempt.rehearsal).collect();
@@ -220,7 +221,7 @@ impl Replica {
             threads::run(move || (node.screeners.list(), node.gateways.webhooks())).await.ok()?;
         let screening = match self.config.channels.accept_unscreened {
             false => Screening::Required,
-            true if self.operators.has_screeners() => Screening::Expected,
+            true if self.operators.roles().is_some_and(|roles| roles.has_screeners()) => Screening::Expected,
             true => Screening::Unused,
         };
         let mut findings = clients::judge_screeners(&screeners, screening);

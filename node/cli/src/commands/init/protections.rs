@@ -70,7 +70,7 @@ impl Settings {
         self.0.keys().filter(|key| key.starts_with(&["operators", "roles"].map(String::from))).cloned()
     }
 
-    /// Gives each of these operators the role that the node would. Without the table `[operators]`, everybody is an admin.
+    /// Gives each of these operators the role that the node would. Without the table `[operators]`, everybody may be an admin.
     fn fill_in_roles(&mut self, has_table: bool, operators: &BTreeSet<Vec<String>>) {
         let default = if has_table { OperatorRole::None } else { OperatorRole::Admin };
         let key = ["operators", "unlisted"].map(String::from).to_vec();

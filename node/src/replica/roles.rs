@@ -1,0 +1,89 @@
+//! Keeps the operators' roles in Postgres, so that a replica without the table `[operators]` widens nobody's rights.
+//!
+//! A leader with the table stores it. A replica without it follows the stored one while it stands by, and takes it from
+//! the loaded node when it leads. If none is stored, the node has never had roles, and every operator is an admin.
+
+use std::{convert::Infallible, time::Duration};
+
+use holdfast_api::Roles;
+use holdfast_lightning::{LightningNode, Warm};
+use holdfast_model::ReadError;
+use holdfast_ops::outage::Outage;
+use holdfast_store::postgres::StoreError;
+
+use super::Replica;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+impl Replica {
+    /// Drop this before a takeover, because it may read from a server that lags.
+    pub(super) async fn follow_roles(&self) -> Infallible {
+        if self.config.operators.is_some() {
+            return std::future::pending().await;
+        }
+        let damage = Outage::default();
+        loop {
+            // Another loop reports an outage of Postgres.
+            if let Ok(record) = self.read_roles().await {
+                match parse(record.as_deref()) {
+                    Ok(roles) => self.operators.adopt(roles),
+                    Err(error) if damage.failed() => tracing::error!("{error}"),
+                    Err(_) => {}
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn read_roles(&self) -> Result<Option<Vec<u8>>, ReadError> {
+        // A new database has no tables yet.
+        if self.reader.node().await?.is_none() {
+            return Ok(None);
+        }
+        let key = LightningNode::roles_key();
+        let records = self.reader.records(&key.primary).await?;
+        Ok(records.into_iter().find(|(name, _)| *name == key.key).map(|(_, record)| record))
+    }
+
+    /// Settles the roles of a new leader that has none of its own.
+    pub(super) fn load_roles(&self, loaded: &Warm) -> Result<(), StoreError> {
+        if self.config.operators.is_none() {
+            self.operators.adopt(parse(loaded.record(&LightningNode::roles_key()))?);
+        }
+        Ok(())
+    }
+
+    /// Needs a running commit loop.
+    pub(super) async fn store_roles(&self, node: &LightningNode) {
+        if let Some(roles) = &self.config.operators {
+            // Cannot fail: it has only texts.
+            node.keep_roles(serde_json::to_vec(roles).expect("the roles are valid JSON")).await;
+        }
+    }
+}
+
+fn parse(record: Option<&[u8]>) -> Result<Roles, StoreError> {
+    let Some(record) = record else { return Ok(Roles::all_admins()) };
+    serde_json::from_slice(record).map_err(|_| {
+        StoreError::Damaged("the operators' roles do not parse: give this replica the table [operators]".into())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use holdfast_proto::roles::OperatorRole;
+
+    use super::*;
+
+    #[test]
+    fn p8_only_a_node_without_the_record_has_no_roles() {
+        assert_eq!(parse(None).unwrap().role_of("eve"), OperatorRole::Admin);
+        let record = br#"{"unlisted":"none","roles":{"shop":"invoice"},"screeners":["shop"]}"#;
+        let roles = parse(Some(record)).unwrap();
+        assert_eq!(["shop", "eve"].map(|name| roles.role_of(name)), [OperatorRole::Invoice, OperatorRole::None]);
+        assert_eq!(serde_json::to_vec(&roles).unwrap(), record);
+        for length in 0..record.len() {
+            assert!(matches!(parse(Some(&record[..length])), Err(StoreError::Damaged(_))), "{length}");
+        }
+    }
+}
