@@ -22,6 +22,7 @@ mod members;
 mod own_address;
 mod preimages;
 mod prepare;
+mod presence;
 mod receipts;
 mod roles;
 mod signers;
@@ -219,6 +220,7 @@ impl Replica {
             self.aside.spawn(warm),
             self.aside.spawn(signers),
             self.aside.spawn(self.clone().watch_chain()),
+            self.aside.spawn(self.clone().keep_presence()),
             self.aside.spawn(self.clone().keep_examining()),
             self.aside.spawn(self.clone().keep_rehearsing_scans()),
         ];

@@ -153,7 +153,8 @@ mod tests {
 
     #[tokio::test]
     async fn health_checks_and_reflection_need_the_right_to_read() {
-        let operators = Arc::new(Operators::new(Some(toml::from_str("[roles]\nviewer = \"read\"\nlost = \"none\"").unwrap())));
+        let operators =
+            Arc::new(Operators::new(Some(toml::from_str("[roles]\nviewer = \"read\"\nlost = \"none\"").unwrap())));
         let fixture = Fixture::of(Fake { operators, ..Fake::leading() }).await;
         for (role, name, may) in [
             (Role::Operator, "viewer", true),
@@ -193,7 +194,8 @@ mod tests {
     /// Sends an oversized request: an unauthorised caller is refused, and an authorised one learns that it is too long.
     #[tokio::test]
     async fn unauthorised_callers_are_refused_before_their_request_is_read() {
-        let operators = Arc::new(Operators::new(Some(toml::from_str("[roles]\nviewer = \"read\"\nboss = \"admin\"").unwrap())));
+        let operators =
+            Arc::new(Operators::new(Some(toml::from_str("[roles]\nviewer = \"read\"\nboss = \"admin\"").unwrap())));
         let fixture = Fixture::of(Fake { operators, ..Fake::leading() }).await;
         let long = v1::CloseChannelRequest { channel_id: "x".repeat(9 << 20), ..Default::default() };
         let mut viewer = fixture.client(Role::Operator, "viewer").await;

@@ -10,7 +10,7 @@ use bitcoin::Network;
 use holdfast_api::Roles;
 use holdfast_chain::{BitcoindAuth, Endpoint};
 use holdfast_input::config::{self, Config, Document, TlsConfig};
-pub use holdfast_input::config::{ConfigError, sources};
+pub use holdfast_input::config::{ConfigError, Fingerprints, sources};
 use holdfast_model::{Acceptance, RoutingPolicy};
 use holdfast_net::{HostPort, Instance, TorConfig};
 use holdfast_ops::telemetry::TelemetryConfig;
@@ -19,6 +19,7 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 mod bitcoind;
 mod doctor;
+mod fingerprints;
 mod fronts;
 mod gossip;
 mod peers;

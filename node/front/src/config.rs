@@ -6,10 +6,10 @@ use std::{
 };
 
 use holdfast_input::{
-    config::{Config, Document, TlsConfig, Variable},
+    config::{Config, Document, Fingerprints, TlsConfig, Variable},
     secret,
 };
-use holdfast_net::{HostPort, Instance, TorConfig};
+use holdfast_net::{HostPort, Instance, TorConfig, TorMode};
 use holdfast_wire::link::Timeout;
 use serde::Deserialize;
 
@@ -33,6 +33,18 @@ pub struct FrontConfig {
     #[serde(default)]
     pub tor: TorConfig,
     pub health: Option<HealthConfig>,
+}
+
+impl FrontConfig {
+    /// The settings that must be the same on every front.
+    pub fn fingerprints(&self) -> Fingerprints {
+        let mut all = Fingerprints::default();
+        all.add("replicas.timeout_ms", self.replicas.timeout.as_millis());
+        // Each front may have a proxy of its own.
+        all.add("tor.socks", self.tor.socks.is_some());
+        all.add("tor.mode", self.tor.mode == TorMode::All);
+        all
+    }
 }
 
 impl Config for FrontConfig {
@@ -150,6 +162,18 @@ mod tests {
             let from_variables: FrontConfig = config::parse("", Path::new(""), &variables).unwrap();
             assert_eq!(format!("{from_variables:?}"), format!("{:?}", parse(&text, &[]).unwrap()));
         }
+    }
+
+    #[test]
+    fn exactly_the_settings_that_are_documented_as_the_same_are_compared() {
+        let with = |variables: &[(&str, &str)]| parse(COMMENTED_DEFAULT, variables).unwrap().fingerprints();
+        let socks = ("TOR_SOCKS", "127.0.0.1:9050");
+        let base = with(&[socks]);
+        let others = [with(&[socks, ("REPLICAS_TIMEOUT_MS", "900")]), with(&[socks, ("TOR_MODE", "all")]), with(&[])];
+        let documented = config::documented_as_same(COMMENTED_DEFAULT).into_keys();
+        assert_eq!(Vec::from_iter(others.iter().flat_map(|other| base.differences(other))), Vec::from_iter(documented));
+        assert_eq!(base.0.len(), others.len());
+        assert_eq!(base, with(&[("TOR_SOCKS", "10.0.0.1:9050")]));
     }
 
     #[test]

@@ -77,8 +77,9 @@ async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowR
             let draining = shared.draining.is_cancelled();
             let expires = leader.link.certificate_expires().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
             let certificate_expires_s = expires.and_then(|time| time.as_secs().try_into().ok());
+            let setting_hashes = shared.fingerprints.get().cloned().unwrap_or_default().0.into_iter().collect();
             // If the call has ended, `dial` ends too.
-            let _ = call.sender.send(v1::FollowRequest { draining, certificate_expires_s }).await;
+            let _ = call.sender.send(v1::FollowRequest { draining, certificate_expires_s, setting_hashes }).await;
             if draining {
                 return;
             }

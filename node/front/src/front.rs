@@ -3,6 +3,7 @@
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
+use holdfast_input::config::Fingerprints;
 use holdfast_net::Outbound;
 use holdfast_ops::outage::Outage;
 use holdfast_wire::link::Link;
@@ -37,6 +38,12 @@ impl Front {
     pub fn new(limits: InboundLimits, balancers: Balancers, outbound: Outbound) -> Self {
         let shared = Arc::new(Shared::new(outbound));
         Self { door: Door::new(limits, shared.metrics.turned_away.clone()), shared, balancers }
+    }
+
+    /// Shows these settings to each leader, which compares them with those of the other fronts.
+    pub fn report(&self, fingerprints: Fingerprints) {
+        // The program calls this only once.
+        let _ = self.shared.fingerprints.set(fingerprints);
     }
 
     /// Serves peers for whichever of the `replicas` leads. Dropping the future ends all connections.

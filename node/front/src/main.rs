@@ -113,11 +113,13 @@ fn load(file: &Path) -> Result<FrontConfig, Failure> {
 }
 
 async fn serve(config: FrontConfig, credentials: Credentials, name: String) -> Result<(), Failure> {
+    let fingerprints = config.fingerprints();
     let FrontConfig { instance, replicas, peers, tor, health, .. } = config;
     let mut signals = Signals::new().map_err(|e| (Exit::Software, format!("signals: {e}")))?;
     let listener = listen("peers", peers.listen)?;
     let health = health.map(|health| listen("health", health.listen)).transpose()?;
     let front = Front::new(peers.limits(), peers.balancers, Outbound::new(tor));
+    front.report(fingerprints);
     let running = front.run(listener, Vec::new());
     front.find(Replicas { config: replicas, credentials: credentials.clone(), instance });
     tracing::info!(front = name, peers = %peers.listen, "waiting for a leader");

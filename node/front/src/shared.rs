@@ -1,10 +1,11 @@
 //! State shared by all tasks of a front.
 
 use std::{
-    sync::{Mutex, PoisonError},
+    sync::{Mutex, OnceLock, PoisonError},
     time::{Duration, Instant},
 };
 
+use holdfast_input::config::Fingerprints;
 use holdfast_net::Outbound;
 use holdfast_ops::token_bucket::{Bucket, Rate};
 use tokio_util::sync::CancellationToken;
@@ -18,6 +19,8 @@ pub struct Shared {
     pub metrics: Metrics,
     pub draining: CancellationToken,
     pub stopped: CancellationToken,
+    /// A built-in front has none.
+    pub fingerprints: OnceLock<Fingerprints>,
     strangers: Mutex<Bucket>,
 }
 
@@ -26,9 +29,18 @@ const OF_STRANGERS: Rate = Rate::per_second(200);
 
 impl Shared {
     pub fn new(outbound: Outbound) -> Self {
-        let (leaders, draining, stopped) = Default::default();
+        let (leaders, draining, stopped, fingerprints) = Default::default();
         let (metrics, strangers) = (Metrics::default(), Mutex::new(Bucket::full(OF_STRANGERS, Instant::now())));
-        Self { leaders, graph: Graph::new(metrics.clone()), outbound, metrics, draining, stopped, strangers }
+        Self {
+            leaders,
+            graph: Graph::new(metrics.clone()),
+            outbound,
+            metrics,
+            draining,
+            stopped,
+            fingerprints,
+            strangers,
+        }
     }
 
     /// Runs a task until the front stops.

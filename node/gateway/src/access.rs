@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     sync::{Arc, Mutex, PoisonError},
-    time::{Duration, Instant, SystemTime},
+    time::{Duration, Instant},
 };
 
 use holdfast_client::{Node, v1};
@@ -126,12 +126,17 @@ impl Access {
         });
     }
 
-    /// Runs until dropped. Each answer also sets the `clock`, and each call tells the doctor when our certificate
-    /// `expires`.
-    pub async fn follow_revocations(&self, node: &Node, clock: &LeaderClock, expires: impl Fn() -> SystemTime) {
+    /// Runs until dropped. Each answer also sets the `clock`, and each call has a `report` on this gateway for the
+    /// doctor.
+    pub async fn follow_revocations(
+        &self,
+        node: &Node,
+        clock: &LeaderClock,
+        report: impl Fn() -> v1::ListRevokedTokensRequest,
+    ) {
         let outage = Outage::default();
         loop {
-            let request = v1::ListRevokedTokensRequest { certificate_expire_time: Some(expires().into()) };
+            let request = report();
             match node.call(&request, |mut client, q| async move { client.list_revoked_tokens(q).await }).await {
                 Ok(list) => {
                     if outage.over().is_some() {

@@ -19,6 +19,7 @@ mod config;
 mod confirmed;
 mod contract;
 mod feed;
+mod fingerprints;
 mod funding;
 mod gateway;
 mod health;

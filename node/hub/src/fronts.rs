@@ -105,6 +105,13 @@ impl Fronts {
         serving.map(|front| (front.name.clone(), *front.certificate_expires.borrow())).collect()
     }
 
+    /// The fronts that take new peers, each with the hashes of its settings.
+    pub fn settings(&self) -> Vec<(String, HashMap<String, u32>)> {
+        let state = self.state.borrow();
+        let serving = state.following.values().filter(|front| front.is_serving());
+        serving.map(|front| (front.name.clone(), front.setting_hashes.borrow().clone())).collect()
+    }
+
     /// Waits for a front that can dial. Chooses at random, so that a front without a route cannot make a peer
     /// unreachable.
     pub async fn any(&self) -> Arc<Front> {
@@ -194,6 +201,7 @@ pub struct Front {
     pub gossip_calls: Semaphore,
     draining: AtomicBool,
     certificate_expires: watch::Sender<Option<SystemTime>>,
+    setting_hashes: watch::Sender<HashMap<String, u32>>,
     orders: mpsc::Sender<v1::Dial>,
     dials: Mutex<HashMap<u64, Dial>>,
 }
@@ -230,6 +238,7 @@ impl Front {
             gossip_calls: Semaphore::new(1),
             draining: false.into(),
             certificate_expires: watch::Sender::default(),
+            setting_hashes: watch::Sender::default(),
             orders,
             dials: Mutex::default(),
         }
@@ -239,6 +248,7 @@ impl Front {
         self.draining.store(report.draining, Relaxed);
         let expires = report.certificate_expires_s.map(|seconds| UNIX_EPOCH + Duration::from_secs(seconds.into()));
         self.certificate_expires.send_replace(expires);
+        self.setting_hashes.send_replace(report.setting_hashes);
     }
 
     fn is_serving(&self) -> bool {

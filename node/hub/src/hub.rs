@@ -150,6 +150,11 @@ impl Hub {
         self.fronts.serving()
     }
 
+    /// The fronts that take new peers, and the hashes of the settings that they must share.
+    pub fn settings_of_fronts(&self) -> Vec<(String, std::collections::HashMap<String, u32>)> {
+        self.fronts.settings()
+    }
+
     pub fn fronts(&self) -> Vec<FrontInfo> {
         self.fronts.list(&self.peers())
     }

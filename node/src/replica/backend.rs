@@ -166,6 +166,11 @@ impl Backend for Replica {
             let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
             health.gateways.hear(holdfast_api::caller(), expires, Instant::now());
         }
+        if !request.setting_hashes.is_empty() {
+            let name = format!("{}/{}", holdfast_api::caller(), request.host);
+            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            health.gateway_settings.hear(name, request.setting_hashes.into_iter().collect(), Instant::now());
+        }
         let list = gateways::revoked_tokens(&*self.reader).await?;
         Ok(v1::ListRevokedTokensResponse { now: self.node().map(|node| node.gateways.now()), ..list })
     }

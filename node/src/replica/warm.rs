@@ -17,8 +17,9 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
     Replica, away,
-    doctor::GatewayCertificates,
+    doctor::{GatewayCertificates, GatewaySettings},
     members::{self, Roster},
+    presence::Processes,
 };
 
 /// Which parts are unavailable, each with the reason.
@@ -36,6 +37,7 @@ pub(super) struct Health {
     /// What each signer has last said about its keys, by its address.
     pub(super) custody: BTreeMap<String, Custody>,
     pub(super) other_replicas: Roster,
+    pub(super) processes: Processes,
     pub(super) fronts: Roster,
     pub(super) postgres_servers: Vec<Member>,
     pub(super) guard_servers: Vec<Member>,
@@ -52,6 +54,7 @@ pub(super) struct Health {
     pub(super) leaderless: Option<Finding>,
     pub(super) rehearsals: Vec<Rehearsal>,
     pub(super) gateways: GatewayCertificates,
+    pub(super) gateway_settings: GatewaySettings,
     /// Whether a standby's last look at the stored node has found it sound. `None` before the first.
     pub(super) copy: Option<Result<(), String>>,
 }

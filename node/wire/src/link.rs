@@ -79,6 +79,10 @@ pub async fn pump<T>(mut from: Streaming<T>, to: mpsc::Sender<T>, mut seen: impl
 pub struct Timeout(Duration);
 
 impl Timeout {
+    pub fn as_millis(self) -> u128 {
+        self.0.as_millis()
+    }
+
     pub fn ping_after(self) -> Duration {
         self.0 / 3
     }

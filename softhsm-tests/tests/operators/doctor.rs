@@ -81,10 +81,10 @@ async fn the_doctor_finds_what_is_broken() {
     bitcoind.start().await.unwrap();
     signer.start().await.unwrap();
     standby.start().await.unwrap();
-    finds(78, &["signer-differs"]).await;
+    finds(78, &["signer-differs", "replica-differs"]).await;
     scene.take_over().await.unwrap();
     scene.ok(&["signer", "pause"]);
-    finds(69, &["signer-differs", "signer-paused", "reserve"]).await;
+    finds(69, &["signer-differs", "replica-differs", "signer-paused", "reserve"]).await;
     scene.ok(&["signer", "resume"]);
 
     scene.postgres().administer("ALTER DATABASE holdfast SET default_transaction_read_only = on").await.unwrap();

@@ -3,9 +3,9 @@
 use std::{net::SocketAddr, pin::pin, sync::Arc, time::Duration};
 
 use futures::future::{OptionFuture, join_all};
-use holdfast_client::Pins;
+use holdfast_client::{Pins, v1};
 use holdfast_input::config::Config;
-use holdfast_net::HeldPort;
+use holdfast_net::{HeldPort, Instance};
 use holdfast_ops::{
     exit::Exit,
     service::{self, Signals},
@@ -18,6 +18,7 @@ use super::{ConfigFile, Failure, block_on, replicas_or_exit, wrong_config};
 use crate::{
     config::GatewayConfig,
     confirmed::{collect_receipts, demand_receipts},
+    fingerprints,
     gateway::Gateway,
     health::serve_health,
     native::resolve,
@@ -56,6 +57,9 @@ impl Run {
         let certificate = Arc::new(Certificate::load(&config.api)?);
         let webhooks = config.webhooks.iter().map(|(name, webhook)| Webhook::new(name, webhook));
         let webhooks: Vec<_> = webhooks.collect::<Result<_, _>>().map_err(wrong_config)?;
+        let settings = fingerprints::at_start(&config, &key, &webhooks);
+        // It only helps you to find the machine, so an unusual name is no reason to stop.
+        let host = Instance::try_from("%H".to_owned()).map_or("unnamed".to_owned(), |host| host.as_str().to_owned());
         let pins = config.pins.as_deref().map(Pins::load).transpose().map_err(wrong_config)?;
         let receiving = pins.map(|pins| Receiving::new(pins, config.receipts, &key));
         let lookups = resolve::lookups(config.lookup);
@@ -75,10 +79,14 @@ impl Run {
             let following = gateway.clone();
             let reported = certificate.clone();
             tokio::spawn(async move {
-                let expires = || reported.first_expiry(&following.node.replicas().credentials);
+                let report = || v1::ListRevokedTokensRequest {
+                    certificate_expire_time: Some(reported.first_expiry(&following.node.replicas().credentials).into()),
+                    setting_hashes: fingerprints::current(&settings, &reported).0.into_iter().collect(),
+                    host: host.clone(),
+                };
                 tokio::join!(
                     following.feed.follow(&following.node),
-                    following.access.follow_revocations(&following.node, &following.clock, expires)
+                    following.access.follow_revocations(&following.node, &following.clock, report)
                 )
             });
             let most = config.limits.connections.get() as usize;

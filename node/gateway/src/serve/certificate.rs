@@ -28,6 +28,7 @@ pub struct Certificate {
 #[derive(Clone)]
 struct Loaded {
     config: Arc<ServerConfig>,
+    own: Option<Arc<CertificateDer<'static>>>,
     expires: Option<SystemTime>,
 }
 
@@ -48,6 +49,11 @@ impl Certificate {
     /// When the gateway's first certificate expires: this one, or the one that it shows to the replicas.
     pub fn first_expiry(&self, own: &tls::Credentials) -> SystemTime {
         self.current().expires.into_iter().fold(own.expires(), SystemTime::min)
+    }
+
+    /// The certificate that clients get now, without those of its authorities.
+    pub fn own(&self) -> Option<CertificateDer<'static>> {
+        self.current().own.as_deref().cloned()
     }
 
     /// With the newest files that are valid.
@@ -76,6 +82,7 @@ pub fn chain(file: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
 
 fn read([certificate, key]: &[PathBuf; 2]) -> Result<Loaded, (Exit, String)> {
     let chain = chain(certificate).map_err(|why| (Exit::Config, why))?;
+    let own = chain.first().cloned().map(Arc::new);
     let expires = chain.first().and_then(tls::expires);
     let pem = read_private(key).map_err(|error| (error.service_exit(), format!("api.key: {error}")))?;
     let key = PrivateKeyDer::from_pem_slice(&pem)
@@ -90,7 +97,7 @@ fn read([certificate, key]: &[PathBuf; 2]) -> Result<Loaded, (Exit, String)> {
             (exit, format!("api.certificate and api.key do not work together: {error}"))
         })?;
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Loaded { config: Arc::new(config), expires })
+    Ok(Loaded { config: Arc::new(config), own, expires })
 }
 
 fn stamps(files: &[PathBuf; 2]) -> Stamps {

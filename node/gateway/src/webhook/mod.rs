@@ -72,6 +72,13 @@ impl Webhook {
         })
     }
 
+    /// Equal on gateways that would deliver the same events to the same receiver.
+    pub fn fingerprint(&self) -> String {
+        let topics: std::collections::BTreeSet<_> = self.topics.iter().map(|topic| topic.as_str_name()).collect();
+        let scope = self.scope.as_ref().map(Scope::to_string).unwrap_or_default();
+        format!("{}/{scope}/{}/{}", self.name, Vec::from_iter(topics).join(","), self.sender.fingerprint())
+    }
+
     /// Runs until the gateway stops.
     pub async fn run(self, gateway: Arc<Gateway>) {
         let delivered = watch::Sender::new(None);

@@ -28,6 +28,7 @@ const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 pub struct Sender {
     url: Uri,
     key: hmac::Key,
+    has_ca_file: bool,
     client: Client<HttpsConnector<Dialer>, Full<Bytes>>,
 }
 
@@ -44,7 +45,12 @@ impl Sender {
         let tcp = Dialer::new(service_fn(connect::http));
         let tls = fetch::tls(url.scheme_str() == Some("https"), config.ca_file.as_deref())?;
         let client = Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, tls)));
-        Ok(Self { url, key: hmac::Key::new(hmac::HMAC_SHA256, &secret), client })
+        Ok(Self { url, key: hmac::Key::new(hmac::HMAC_SHA256, &secret), has_ca_file: config.ca_file.is_some(), client })
+    }
+
+    /// Equal for senders that deliver in the same way. It reveals neither the URL nor the secret, and is no event's signature.
+    pub fn fingerprint(&self) -> String {
+        hex::encode(hmac::sign(&self.key, format!("fingerprint {} {}", self.url, self.has_ca_file).as_bytes()))
     }
 
     /// The error does not contain the URL, which may have a secret in it.

@@ -13,7 +13,7 @@ use holdfast_proto::node::v1::{
 };
 
 /// A gateway reports its certificate every second.
-const REPORT_LIFETIME: Duration = Duration::from_secs(10);
+pub(super) const REPORT_LIFETIME: Duration = Duration::from_secs(10);
 /// A gateway pauses for up to a minute between two attempts to deliver.
 const LONGEST_SILENCE: Duration = Duration::from_secs(75);
 /// Nothing tells the node that you have removed a gateway or a webhook. After this time, that is the likely cause.

@@ -6,6 +6,7 @@ mod bitcoinds;
 mod caps;
 mod clients;
 mod fronts;
+mod groups;
 mod growth;
 mod guard;
 mod leader;
@@ -39,7 +40,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(super) use self::{clients::GatewayCertificates, growth::Trends};
+pub(super) use self::{clients::GatewayCertificates, groups::GatewaySettings, growth::Trends};
 use self::{
     clients::Screening,
     rehearsals::{Attempt, Problem},
@@ -201,10 +202,19 @@ impl Replica {
         let now = SystemTime::now();
         findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
         findings.extend(self.judge_waits());
+        let live = self.live_processes();
         if let Some(node) = self.node() {
-            findings.extend(self.health.lock().unwrap_or_else(PoisonError::into_inner).gateways.judge(now));
+            findings.extend(live.iter().flat_map(groups::judge_replicas));
+            {
+                let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+                findings.extend(health.gateways.judge(now));
+                findings.extend(health.gateway_settings.judge(Instant::now()));
+            }
             if self.config.fronts.listen.is_some() {
                 findings.extend(fronts::judge(&node.hub().serving_fronts(), now));
+                let reports = node.hub().settings_of_fronts().into_iter();
+                let settings: Vec<_> = reports.map(|(name, hashes)| (name, hashes.into_iter().collect())).collect();
+                findings.extend(groups::judge_fronts(&settings, &self.config.fingerprints(None)));
             }
         } else if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
             findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));

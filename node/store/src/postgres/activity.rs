@@ -10,7 +10,7 @@ use super::{
     read::{HEIGHTS, PgReader},
 };
 
-const PREFIX: &str = "holdfast-read ";
+pub(super) const PREFIX: &str = "holdfast-read ";
 /// Postgres keeps 63 bytes of an `application_name`.
 const NAME_BYTES: usize = 63 - PREFIX.len();
 

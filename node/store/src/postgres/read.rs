@@ -1,6 +1,7 @@
 //! Queries. They need no term, so any replica can run them.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -168,10 +169,31 @@ impl PgReader {
     /// Shows the leader what this standby reaches. Each height is the key of a shared lock, which writes nothing and ends
     /// with the connection.
     pub async fn show_reach(&self, reach: Reach) -> Result<(), ReadError> {
-        let sql = "SELECT pg_advisory_unlock_all(), pg_try_advisory_lock_shared($1, $2),
-            pg_try_advisory_lock_shared($1 + 1, $3), pg_try_advisory_lock_shared($1 + 2, $4)";
-        let keys = [reach.chain, reach.and_signer, reach.and_front].map(|height| i32::try_from(height?).ok());
-        let params = [&HEIGHTS as _, &keys[0] as _, &keys[1] as _, &keys[2] as _].map(|value| (value, Type::INT4));
+        let heights = (HEIGHTS..).zip([reach.chain, reach.and_signer, reach.and_front]);
+        let locks = heights.filter_map(|(class, height)| Some((class, i32::try_from(height?).ok()?)));
+        self.hold_shared_locks(HEIGHTS..=HEIGHTS + 2, locks.collect()).await
+    }
+
+    /// Of the advisory locks whose first key is in `classes`, makes this session hold exactly these. It takes the new ones
+    /// first, so that other sessions never see a gap.
+    pub(super) async fn hold_shared_locks(
+        &self,
+        classes: RangeInclusive<i32>,
+        locks: Vec<(i32, i32)>,
+    ) -> Result<(), ReadError> {
+        let sql = "WITH held AS MATERIALIZED (
+                SELECT classid::int AS class, objid::int AS key FROM pg_locks
+                WHERE pid = pg_backend_pid() AND locktype = 'advisory' AND objsubid = 2 AND classid::int BETWEEN $1 AND $2
+            ), wanted AS (SELECT * FROM unnest($3, $4) AS wanted (class, key))
+            SELECT (SELECT count(pg_try_advisory_lock_shared(class, key)) FROM (TABLE wanted EXCEPT TABLE held) AS fresh),
+                (SELECT count(pg_advisory_unlock_shared(class, key)) FROM (TABLE held EXCEPT TABLE wanted) AS stale)";
+        let (firsts, seconds): (Vec<i32>, Vec<i32>) = locks.into_iter().unzip();
+        let params = [
+            (classes.start() as _, Type::INT4),
+            (classes.end() as _, Type::INT4),
+            (&firsts as _, Type::INT4_ARRAY),
+            (&seconds as _, Type::INT4_ARRAY),
+        ];
         self.rows_typed(sql, &params, |_| Ok(())).await.map(drop)
     }
 

@@ -3,6 +3,7 @@
 //! `document` puts the two together, and turns errors into messages that name the key and its source.
 
 mod document;
+mod fingerprints;
 #[cfg(test)]
 mod tests;
 
@@ -13,7 +14,10 @@ use std::{
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-pub use self::document::Document;
+pub use self::{
+    document::Document,
+    fingerprints::{Fingerprints, documented_as_same},
+};
 use crate::file;
 
 /// The configuration of one program.
