@@ -29,6 +29,7 @@ mod signers;
 mod step_down;
 #[cfg(test)]
 mod tests;
+mod twins;
 mod warm;
 
 use std::{
@@ -225,15 +226,15 @@ impl Replica {
             self.aside.spawn(self.clone().keep_rehearsing_scans()),
         ];
         let _stop = watching.map(|task| AbortOnDrop(task.abort_handle()));
-        let leadership = tokio::select! {
+        let (leadership, info) = tokio::select! {
             won = self.stand_by() => won?,
             never = self.follow_roles() => match never {},
         };
         self.crash_reporter(leadership.term).catch_panics();
-        self.lead(leadership, fronts).await
+        self.lead(leadership, fronts, &info.api_address).await
     }
 
-    async fn stand_by(self: &Arc<Self>) -> Result<Leadership, ReplicaError> {
+    async fn stand_by(self: &Arc<Self>) -> Result<(Leadership, ReplicaInfo), ReplicaError> {
         // Check this before migrating, because a migration cannot be undone, and not during a takeover, which must be
         // fast.
         self.must_fit().await?;
@@ -244,13 +245,14 @@ impl Replica {
         let _following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
         let passes = step_down::Passes::default();
         // Only a replica that can follow the chain waits for the lock.
-        loop {
+        let leadership = loop {
             self.until_chain_is_usable().await;
             tokio::select! {
-                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => return Ok(won?),
+                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => break won?,
                 () = self.until_chain_is_unusable() => {}
             }
-        }
+        };
+        Ok((leadership, info))
     }
 
     /// Hands over the lead, if this replica has it. Call this before the process exits.
@@ -274,6 +276,7 @@ impl Replica {
         self: &Arc<Self>,
         mut leadership: Leadership,
         fronts: PeerEntrance,
+        api_address: &str,
     ) -> Result<HandedOver, ReplicaError> {
         let term = leadership.term;
         let mut phases = Phases::default();
@@ -326,6 +329,10 @@ impl Replica {
             lost = leadership.lost() => end(&lost),
             ended = tasks.join_next() => end(&format!("a background task of the node has ended: {ended:?}")),
             Some(answer) = handovers.recv() => (Some(answer), DRAIN),
+            () = self.until_twin_has_our_address(api_address) => {
+                tracing::warn!(api_address, "leaving the lead, because this address reaches another process with our name");
+                (None, DRAIN)
+            }
             Some(why) = lacks.recv() => {
                 tracing::warn!("{why}");
                 // Without a front, no HTLC can end.

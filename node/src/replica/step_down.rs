@@ -29,7 +29,7 @@ const CUT_OFF_ROUNDS: u32 = 5;
 /// That takes up to three rounds.
 const FRONT_ROUNDS: u32 = 6;
 /// One chain is ahead of another if it is this much higher. One block may just be on its way.
-const AHEAD: u32 = 2;
+pub(super) const AHEAD: u32 = 2;
 /// A standby passes the lock on at most once in this time, because a frozen one still shows what it has reached.
 const PASS_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -48,21 +48,17 @@ impl Doctor {
 
     async fn examine(self, cluster: &Cluster) -> Result<Output, Failure> {
         let mut report = Report::default();
-        let mut has_leader = false;
         for seen @ Seen { endpoint, answer } in &cluster.look(false).await? {
             let down =
                 if matches!(answer, Err(Problem::Certificate(_))) { &Check { remedy: RENEW, ..DOWN } } else { &DOWN };
             match Asked::time(cluster.diagnose(seen)).await {
-                (asked, Ok(answer)) => {
-                    has_leader |= answer.leading;
-                    report.add_replica(answer, asked);
-                }
+                (asked, Ok(answer)) => report.add_replica(answer, asked),
                 (_, Err(failure)) => report.add(down.found(&format!("replica {endpoint}"), failure.message), None),
             }
         }
         for (finding, _) in &mut report.findings {
             explain_signer(cluster, finding).await;
-            if has_leader && finding.check == DOWN.name {
+            if report.has_leader && finding.check == DOWN.name {
                 finding.set_severity(Risk);
             }
         }
@@ -70,7 +66,7 @@ impl Doctor {
             Some(file) => check_backup(cluster, file).await,
             None => Some(NO_BACKUP.found("channel backup", "it was not checked")),
         };
-        let leader = (!has_leader).then(|| NO_LEADER.found("replicas", "none that answers leads"));
+        let leader = (!report.has_leader).then(|| NO_LEADER.found("replicas", "none that answers leads"));
         let own = doctor::certificate("this operator", cluster.credentials().expires(), SystemTime::now());
         let pins = cluster.pins().is_none().then(|| NO_PINS.found("this operator", "the configuration has no pins"));
         for finding in [leader, own, backup, pins].into_iter().flatten() {
@@ -115,6 +111,7 @@ pub async fn check_backup(cluster: &Cluster, file: &Path) -> Option<Finding> {
 struct Report {
     findings: Vec<(Finding, Vec<String>)>,
     replicas: Vec<String>,
+    has_leader: bool,
     rehearsals: Vec<v1::Rehearsal>,
     forecasts: Vec<v1::Forecast>,
 }
@@ -122,8 +119,10 @@ struct Report {
 impl Report {
     fn add_replica(&mut self, answer: v1::DiagnoseResponse, asked: Asked) {
         let name = answer.replica;
-        // Two addresses may lead to one replica.
-        if self.replicas.contains(&name) {
+        // Two addresses may lead to one replica. But a leader has more to say than a standby with the same name.
+        let is_known = self.replicas.contains(&name);
+        let is_first_leader = answer.leading && !std::mem::replace(&mut self.has_leader, true);
+        if is_known && !is_first_leader {
             return;
         }
         if let Some(theirs) = answer.answer_time.and_then(|time| SystemTime::try_from(time).ok())
@@ -144,11 +143,14 @@ impl Report {
                 self.forecasts.push(new);
             }
         }
-        self.replicas.push(name);
+        if !is_known {
+            self.replicas.push(name);
+        }
     }
 
     fn add(&mut self, finding: Finding, replica: Option<&String>) {
         match self.findings.iter_mut().find(|(known, _)| *known == finding) {
+            Some((_, replicas)) if replica.is_some_and(|name| replicas.contains(name)) => {}
             Some((_, replicas)) => replicas.extend(replica.cloned()),
             None => self.findings.push((finding, replica.cloned().into_iter().collect())),
         }

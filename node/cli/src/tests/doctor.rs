@@ -57,6 +57,17 @@ async fn equal_findings_are_merged_and_the_command_adds_its_own() {
 }
 
 #[tokio::test]
+async fn a_standby_does_not_hide_the_findings_of_a_leader_with_its_name() {
+    use v1::FindingSeverity::{Note, Outage};
+    let trust = Trust::new();
+    let (standby, _stop) = trust.start(replica("a", false, 0, &[Note])).await;
+    let (leader, _stop) = trust.start(replica("a", true, 0, &[Note, Outage])).await;
+    let output = operate(&trust, &[&standby, &leader], &["doctor"]).await.unwrap();
+    assert_eq!((checks(&output)[0], output.exit), ("theirs", Exit::Unavailable), "{}", output.text);
+    assert_eq!(output.json["findings"][1]["replicas"], serde_json::json!(["a"]));
+}
+
+#[tokio::test]
 async fn a_doctor_that_cannot_begin_does_not_exit_like_one_that_found_a_risk() {
     let (trust, dead) = (Trust::new(), address(&listen().await));
     let failure = operate(&trust, &[&dead], &["doctor", "--key", &trust.file("none")]).await.unwrap_err();

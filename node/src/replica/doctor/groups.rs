@@ -3,7 +3,7 @@
 //! A difference is only a risk, because every rolling change passes through one. An older release shows no settings, and
 //! so differs from nothing.
 
-use std::time::Instant;
+use std::{collections::BTreeMap, time::Instant};
 
 use holdfast_config::Fingerprints;
 use holdfast_doctor::Check;
@@ -17,6 +17,21 @@ pub(super) fn judge_replicas(Live { own, others }: &Live) -> Vec<Finding> {
     let named = |row: &PresenceRow| (row.presence.name.clone(), Fingerprints(row.presence.settings.clone()));
     let all: Vec<_> = [own].into_iter().chain(others).map(named).collect();
     compare_with_first(&REPLICA_DIFFERS, "replica", &all)
+}
+
+/// Finds the names that several processes have. All replicas word that alike, so that the command shows it once.
+pub(super) fn judge_names(Live { own, others }: &Live) -> Vec<Finding> {
+    let mut by_name = BTreeMap::<_, Vec<_>>::new();
+    for PresenceRow { presence, name_hash, .. } in [own].into_iter().chain(others) {
+        by_name.entry((&presence.name, name_hash)).or_default().push(presence.address.to_string());
+    }
+    let mut all = Vec::new();
+    for ((name, _), mut addresses) in by_name.into_iter().filter(|(_, addresses)| addresses.len() > 1) {
+        addresses.sort();
+        let finding = format!("the processes at {} have this name", addresses.join(" and "));
+        all.push(TWIN.found(&format!("replica {name}"), finding));
+    }
+    all
 }
 
 /// Compares the fronts with each other, and their timeout with that of the `leader`.
@@ -78,6 +93,12 @@ const REPLICA_DIFFERS: Check = Check {
     risk: "the node behaves differently after a failover",
     remedy: SAME_SETTINGS,
 };
+const TWIN: Check = Check {
+    name: "replica-twin",
+    severity: Risk,
+    risk: "if a copy leads and advertises its original's address, calls miss the leader",
+    remedy: "stop the copy, or give it its own name: docs/how-to/autoscaling.md#give-each-replica-its-own-name",
+};
 const FRONT_DIFFERS: Check = Check {
     name: "front-differs",
     severity: Risk,
@@ -120,6 +141,17 @@ mod tests {
         let found = judge_replicas(&Live { own, others: vec![other, replica('b', &[("alias", 1)])] });
         assert_eq!(checks(&found), "replica-differs");
         assert_eq!(texts(&found), ["replica a: it differs from replica c in alias, operators.roles"]);
+    }
+
+    #[test]
+    fn every_replica_names_both_twins() {
+        for (own, others) in [(row('a', 3), [row('a', 1), row('b', 2)]), (row('b', 2), [row('a', 1), row('a', 3)])] {
+            let found = judge_names(&Live { own, others: others.into() });
+            assert_eq!(checks(&found), "replica-twin");
+            assert_eq!(texts(&found), ["replica a: the processes at 10.0.0.1:9736 and 10.0.0.3:9736 have this name"]);
+        }
+        let shortened_alike = PresenceRow { name_hash: 0, ..row('a', 2) };
+        assert!(judge_names(&Live { own: row('a', 1), others: vec![shortened_alike] }).is_empty());
     }
 
     #[test]

@@ -203,6 +203,7 @@ impl Replica {
         findings.extend(doctor::certificate(&us, self.credentials.expires(), now));
         findings.extend(self.judge_waits());
         let live = self.live_processes();
+        findings.extend(live.iter().flat_map(groups::judge_names));
         if let Some(node) = self.node() {
             findings.extend(live.iter().flat_map(groups::judge_replicas));
             {
