@@ -6,6 +6,7 @@ mod doctor;
 mod drill;
 mod errors;
 mod events;
+mod groups;
 mod health;
 mod init;
 mod ledger;

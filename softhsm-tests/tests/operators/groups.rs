@@ -1,0 +1,87 @@
+//! Machines come from images of different ages, and a failover picks any of them.
+
+use std::{fs, path::Path};
+
+use anyhow::Result;
+use holdfast_local::{Deployment, Probe};
+use holdfast_proto::{identity::Role, pki};
+use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_without_roles_uses_the_stored_ones_and_the_doctor_names_machines_that_differ() -> Result<()> {
+    let builder = Deployment::builder().replicas(2).fronts(2).durable(false);
+    let scene = Scene::start(builder.settings("node.operators.roles.viewer = 'read'")).await?;
+    let authority = scene.folder().join("pki-authority");
+    let viewer = pki::issue(&authority, Role::Operator, "viewer", &scene.folder().join("viewer"), pki::LEAF_LIFETIME)?;
+    let [certificate, key] = [viewer.certificate, viewer.key].map(|file| file.display().to_string());
+
+    let (standby, front) = (scene.standby().await?, &scene.fronts()[1]);
+    standby.kill()?;
+    remove_table(standby.configuration(), "operators")?;
+    add_to_configuration(standby.configuration(), "wallet.deposit_confirmations = 3")?;
+    standby.start().await?;
+    front.kill()?;
+    add_to_configuration(front.configuration(), "replicas.timeout_ms = 5000")?;
+    front.start().await?;
+    let _gateways = [
+        scene.start_gateway("gateway-1", "").await?,
+        scene.start_gateway("gateway-2", "api = { certificate = 'b/cert', key = 'b/key', token_key = 'b/token' }").await?,
+    ];
+    let differing = [
+        ("replica-differs", " in wallet.deposit_confirmations"),
+        ("front-differs", " in replicas.timeout_ms"),
+        ("gateway-differs", " in api.certificate, api.token_key"),
+    ];
+    doctor_finds(&scene, &differing).await?;
+
+    scene.take_over().await?;
+    assert!(standby.leads().await?);
+    for (command, exit) in [(&["balance"][..], 0), (&["forward", "disable"], 77)] {
+        let output = scene.cli(&[command, &["--cert", &certificate, "--key", &key]].concat());
+        assert_eq!(output.status.code(), Some(exit), "{command:?}: {output:?}");
+    }
+    scene.ok(&["forward", "disable"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_of_a_replica_leads_while_its_original_is_down_and_then_hands_over() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(2).durable(false)).await?;
+    let (original, copy) = (scene.leader().await?.0, scene.standby().await?);
+    copy.kill()?;
+    let (certificate, key) = (&original.identity().certificate, &original.identity().key);
+    let keys = format!("tls = {{ certificate = {certificate:?}, key = {key:?} }}\napi.advertise = '{}'", original.api());
+    add_to_configuration(copy.configuration(), &keys)?;
+    copy.start().await?;
+    let mut addresses = [original.api(), copy.api()];
+    addresses.sort();
+    doctor_finds(&scene, &[("replica-twin", &format!("{} have this name", addresses.join(" and ")))]).await?;
+
+    original.kill()?;
+    let copy_leads = async || Ok(Probe::when(copy.leads().await?, (), String::new));
+    scene.wait_for("the copy to lead", PROMPT, copy_leads).await?;
+    original.start().await?;
+    let original_leads = async || Ok(Probe::when(original.leads().await?, (), String::new));
+    scene.wait_for("the original to lead again", PROMPT, original_leads).await?;
+    scene.ok(&["balance"]);
+    Ok(())
+}
+
+/// Waits for a finding of each check whose text ends in these words.
+async fn doctor_finds(scene: &Scene, wanted: &[(&str, &str)]) -> Result<()> {
+    let is_found = async || {
+        let report = super::report(&scene.cli(&["doctor"]))?;
+        let findings = || report["findings"].as_array().into_iter().flatten();
+        let has = |(check, end): &(&str, &str)| {
+            findings().any(|it| it["check"] == *check && it["finding"].as_str().is_some_and(|text| text.ends_with(end)))
+        };
+        Ok(Probe::when(wanted.iter().all(has), (), || format!("{report:#}")))
+    };
+    scene.wait_for(&format!("the doctor to find {wanted:?}"), PROMPT, is_found).await
+}
+
+fn remove_table(file: &Path, name: &str) -> Result<()> {
+    let mut configuration: toml::Table = fs::read_to_string(file)?.parse()?;
+    assert!(configuration.remove(name).is_some(), "{} has no table {name}", file.display());
+    Ok(fs::write(file, configuration.to_string())?)
+}
