@@ -64,7 +64,7 @@ def refuse_mistakes(account: Account) -> None:
     account.write_folder()
     for name, mistake, says in (
         ("signer.toml", "\n[daily_orders_sat]\nalice = 1\n", "could raise the daily allowance"),
-        ("node.toml", "\n[wallet]\nceiling_sats = 1\n", "ceiling_sats"),
+        ("node.toml", "\n[events]\nkeep_weeks = 1\n", "keep_weeks"),
         ("front.toml", "\n[health]\n", "duplicate"),
     ):
         with account.edited(name, mistake):

@@ -204,6 +204,11 @@ pub enum WalletError {
         .fee.to_sat()
     )]
     Wasteful { coins: usize, fee: Amount },
+    #[error(
+        "it needs the unconfirmed change of a withdrawal, whose fee could then no longer be raised: try again after the \
+         next block has confirmed that withdrawal"
+    )]
+    WithdrawalChange,
     #[error("a signer is of an earlier release, and could not spend from a taproot address: upgrade all signers first")]
     OldSigner,
     #[error("the chain was reorganised at height {0}: try again")]

@@ -221,6 +221,20 @@ async fn the_descendants_of_an_original_resume_if_it_confirms_instead_of_their_m
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_channel_waits_for_the_change_of_a_withdrawal() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    scene.fund_all(1, Amount::from_sat(50_000_000)).await?;
+    let withdrawal = txid(&answer(begin(&scene, &address(&scene).await, "1000000sat"))?);
+    let peer = format!("{}@{}", scene.alice().node_id(), scene.alice().address());
+    let open = ["channel", "open", &peer, "5000000sat"];
+    let refused = scene.fails(&open);
+    assert!(refused.contains("change-unconfirmed") && refused.contains("the next block"), "{refused}");
+    scene.confirm(&[withdrawal]).await?;
+    scene.ok(&open);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn fundings_consolidations_batches_and_quotes_ask_bitcoind_first() {
     let scene = funded().await;
     scene.fund_all(10, Amount::from_sat(1_000_000)).await.unwrap();

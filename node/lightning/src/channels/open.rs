@@ -279,7 +279,9 @@ impl Channels {
         match refusal {
             WalletError::ReserveUnconfirmed { .. } => Error::refused(RESERVE_UNCONFIRMED, refusal.to_string()),
             WalletError::TooLarge { .. } => Error::misuse("capacity_sat", refusal.to_string()),
-            WalletError::Wasteful { .. } => Error::refused(CHANGE_UNCONFIRMED, refusal.to_string()),
+            WalletError::Wasteful { .. } | WalletError::WithdrawalChange => {
+                Error::refused(CHANGE_UNCONFIRMED, refusal.to_string())
+            }
             _ => {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
                 let why = format!(

@@ -68,6 +68,8 @@ pub struct NodeParts {
     /// The wallet merges small coins by itself while fees are at most this.
     pub consolidation_sat_per_vb: Option<u32>,
     pub ceiling_sat: Option<u64>,
+    /// Whether a channel's funding may spend the unconfirmed change of a withdrawal.
+    pub fund_from_withdrawal_change: bool,
     /// Whether peers get our encrypted backup.
     pub leave_backup: bool,
     /// Reads from the primary, which knows every commit.
@@ -117,7 +119,15 @@ impl LightningNode {
         let returned_backups = channels::backups(&common, &peers, &history, &channel_keys);
         let recoveries = channels::recoveries(&common, &peers.dialer, asked)?;
         let backups = returned_backups.backups.clone();
-        let channel_parts = ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost };
+        let channel_parts = ChannelParts {
+            acceptance,
+            reserve,
+            ceiling_sat,
+            fund_from_withdrawal_change: parts.fund_from_withdrawal_change,
+            history,
+            backups,
+            lost,
+        };
         let (channels, channel_events) = channels::assemble(&common, &peers.dialer, channel_parts)?;
         let gateways = Arc::new(Gateways::new(common.calls.clone(), shared.kv.clone(), restore.clone(), parts.term));
         let (payments, payment_events) = payments::assemble(&common, &peers.dialer, &gateways, forwards)?;

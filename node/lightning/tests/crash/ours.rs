@@ -134,6 +134,7 @@ impl Ours {
             reserve: ReservePolicy { fee_rate_sat_per_vb: 300, htlcs_per_channel: 2, per_channel_sat: None },
             consolidation_sat_per_vb: None,
             ceiling_sat: None,
+            fund_from_withdrawal_change: false,
             leave_backup: true,
             reader: store.invoices.clone(),
             peers: vec![],

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use bdk_wallet::{KeychainKind, error::CreateTxError};
 use bitcoin::{
-    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, WPubkeyHash,
+    Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Sequence, Transaction, TxIn, TxOut, Txid, WPubkeyHash,
     absolute::LockTime,
     hashes::Hash,
     key::rand::{SeedableRng, rngs::StdRng, seq::SliceRandom},
@@ -18,6 +18,7 @@ use crate::{
         selection::{Draft, Plan, input_fee},
         signing::describe,
     },
+    transactions::unconfirmed::Unconfirmed,
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -40,7 +41,11 @@ pub enum Pays {
     Amount(ScriptBuf, Amount),
     Several(Vec<TxOut>),
     /// The outputs of new channels. A funding always has change, because only a child can raise its fee.
-    Funding(Vec<TxOut>),
+    Funding {
+        outputs: Vec<TxOut>,
+        /// The [change of withdrawals](Wallet::withdrawal_change), if the funding must wait until that has confirmed.
+        awaited: BTreeSet<OutPoint>,
+    },
     /// Everything except the reserve, or the whole amount of the chosen coins.
     Everything(ScriptBuf),
 }
@@ -49,7 +54,7 @@ impl Pays {
     fn payments(&self) -> Vec<TxOut> {
         match self {
             Self::Amount(script, value) => vec![TxOut { script_pubkey: script.clone(), value: *value }],
-            Self::Several(payments) | Self::Funding(payments) => payments.clone(),
+            Self::Several(payments) | Self::Funding { outputs: payments, .. } => payments.clone(),
             Self::Everything(_) => Vec::new(),
         }
     }
@@ -63,7 +68,9 @@ const RELAYED_CLUSTER: usize = 23;
 
 /// A payment takes up to this many more coins to stay independent of unconfirmed transactions.
 const EXTRA_COINS: usize = 3;
-/// And up to this many more, rather than wait a block for the division of the coins that hold the reserve.
+/// A funding takes up to this many, because no bump can replace the transactions whose change it spends.
+const EXTRA_COINS_OF_FUNDING: usize = 20;
+/// A payment takes up to this many more, rather than wait a block for the division of the coins that hold the reserve.
 const COINS_FOR_A_BLOCK: usize = 20;
 /// But it waits for any block if the further coins cost more than this part of its amount.
 const WASTED_PART: u64 = 100;
@@ -91,7 +98,7 @@ impl Wallet {
     pub fn preview(&self, spend: &Spend) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
         let purse = purse_for(&inner, spend);
-        quote(&inner, &purse, spend)?;
+        quote(&inner, &purse, spend).map_err(|refusal| blame_change(&inner, spend, refusal))?;
         let payments = spend.pays.payments();
         let plan = plan(&inner, &purse, spend, &payments)?;
         let outputs = outputs(&plan, || ScriptBuf::new_p2wpkh(&WPubkeyHash::all_zeros()));
@@ -152,9 +159,25 @@ impl Wallet {
         let mut inner = self.lock();
         let purse = purse_for(&inner, spend);
         let payments = spend.pays.payments();
-        let plan = plan(&inner, &purse, spend, &payments)?;
+        let plan = plan(&inner, &purse, spend, &payments).map_err(|refusal| blame_change(&inner, spend, refusal))?;
         let psbt = build(&mut inner, &plan, spend.height)?;
-        self.promise(&mut inner, &purse, psbt)
+        self.promise(&mut inner, &purse, psbt).map_err(|refusal| blame_change(&inner, spend, refusal))
+    }
+
+    /// The unconfirmed coins that depend on a payment to somebody else, unless that payment `is_funding`.
+    ///
+    /// A funding that spends one of them keeps its txid, and so that payment could never be replaced.
+    pub fn withdrawal_change(&self, is_funding: impl Fn(Txid) -> bool) -> BTreeSet<OutPoint> {
+        let wallet = &self.lock().wallet;
+        let mut change = BTreeSet::new();
+        for tx in Unconfirmed::of(wallet).in_order() {
+            let txid = tx.compute_txid();
+            let has_payee = tx.output.iter().any(|output| !wallet.is_change(&output.script_pubkey));
+            if (has_payee && !is_funding(txid)) || !spent(&tx).is_disjoint(&change) {
+                change.extend((0..).zip(&tx.output).map(|(vout, _)| OutPoint { txid, vout }));
+            }
+        }
+        change
     }
 
     /// Builds a transaction that divides the held coins into the reserve and the rest, so that withdrawals can use the rest.
@@ -192,6 +215,27 @@ impl Wallet {
 }
 
 fn purse_for(inner: &Inner, spend: &Spend) -> Purse {
+    let mut purse = whole_purse(inner, spend);
+    if let Pays::Funding { awaited, .. } = &spend.pays {
+        purse.awaited.extend(purse.coins.extract_if(.., |coin| awaited.contains(&coin.outpoint)));
+    }
+    purse
+}
+
+/// Tells a funding to wait for a block, if it lacks only the change that it awaits.
+fn blame_change(inner: &Inner, spend: &Spend, refusal: WalletError) -> WalletError {
+    let awaits = matches!(&spend.pays, Pays::Funding { awaited, .. } if !awaited.is_empty());
+    // These refusals already say to wait, and a funding in a hurry may take the coins that hold the reserve.
+    if !awaits || matches!(refusal, WalletError::ReserveUnconfirmed { .. } | WalletError::Wasteful { .. }) {
+        return refusal;
+    }
+    match quote(inner, &whole_purse(inner, spend), spend) {
+        Ok(_) | Err(WalletError::ReserveUnconfirmed { .. }) => WalletError::WithdrawalChange,
+        Err(lasting) => lasting,
+    }
+}
+
+fn whole_purse(inner: &Inner, spend: &Spend) -> Purse {
     let mut purse = inner.purse(spend.reserve);
     purse.coins.retain(|coin| !spend.without.contains(&coin.outpoint));
     purse
@@ -221,9 +265,13 @@ fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut
     match &spend.pays {
         Pays::Everything(script) => drain(purse, Draft { rest_to: Some(script), ..draft }, named),
         Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named),
-        Pays::Funding(_) => {
+        Pays::Funding { .. } => {
             let with_change = Draft { kept: Some(SMALLEST_OUTPUT), ..draft };
-            pay(purse, draft, Some(pay(purse, with_change, named)?.coins))
+            let plan = match named {
+                Some(coins) => with_change.with(coins)?,
+                None => select(purse, with_change, EXTRA_COINS_OF_FUNDING)?,
+            };
+            pay(purse, draft, Some(plan.coins))
         }
     }
 }
@@ -249,7 +297,7 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
 fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
     let plan = match named {
         Some(coins) => draft.with(coins)?,
-        None => select(purse, draft)?,
+        None => select(purse, draft, EXTRA_COINS)?,
     };
     let Some(kept) = plan.rest.and_then(|change| purse.to_separate(&outpoints(&plan.coins), change)) else {
         return Ok(plan);
@@ -260,14 +308,14 @@ fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Resul
 
 /// Prefers confirmed coins, then short chains of change, then long ones. The last attempt may take the reserve's coins;
 /// [`Purse::keeps`] decides about that.
-fn select<'a>(purse: &Purse, draft: Draft<'a>) -> Result<Plan<'a>, WalletError> {
+fn select<'a>(purse: &Purse, draft: Draft<'a>, extra_coins: usize) -> Result<Plan<'a>, WalletError> {
     let set_aside = purse.set_aside();
     let free = |longest: usize| purse.those(|coin| coin.cluster <= longest && !set_aside.contains(&coin.outpoint));
     let within = |longest| draft.choose(&free(longest));
     let plan = match within(RELAYED_CLUSTER) {
         Ok(best) if best.coins.iter().all(Usable::is_confirmed) => Ok(best),
         Ok(best) => {
-            Ok(within(0).ok().filter(|plan| plan.coins.len() <= best.coins.len() + EXTRA_COINS).unwrap_or(best))
+            Ok(within(0).ok().filter(|plan| plan.coins.len() <= best.coins.len() + extra_coins).unwrap_or(best))
         }
         Err(_) => {
             within(usize::MAX).or_else(|_| draft.choose(&not_held(purse))).or_else(|_| draft.choose(&purse.coins))

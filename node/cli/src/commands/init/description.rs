@@ -63,6 +63,9 @@ pub struct Description {
     /// The loss bound with which the node was set up. Adopted nodes and those from before version 0.6 have none.
     #[serde(skip)]
     pub first_bound_sat: Option<u64>,
+    /// Whether version 0.8 or a later one has set the node up.
+    #[serde(skip)]
+    pub is_since_0_8: bool,
 }
 
 #[derive(Debug, Deserialize)]

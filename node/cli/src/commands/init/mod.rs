@@ -43,6 +43,9 @@ const DESCRIPTION: &str = "machines.toml";
 /// Adopted nodes and those from before version 0.6 lack it, and only get a warning, so that their descriptions still
 /// install unchanged.
 const FIRST_BOUND: &str = "authority/first-bound";
+/// Records the version that has set the node up. Adopted nodes and those from before version 0.8 lack it, and get no key
+/// that their replicas may not know.
+const FIRST_VERSION: &str = "authority/first-version";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -114,6 +117,10 @@ impl Init {
         let mut records = adopt::records(&self.adopt, &description)?;
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
         description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
+        description.is_since_0_8 = is_new || out.join(FIRST_VERSION).exists();
+        if is_new {
+            records.push((FIRST_VERSION.to_owned(), format!("{}\n", env!("CARGO_PKG_VERSION"))));
+        }
         let review = Review::of(&description);
         let mistakes = [description.custody_mistakes(is_new), description.login_mistakes(), review.mistakes.clone()];
         let (mistakes, rights) = (mistakes.concat(), description.doubtful_rights());

@@ -161,7 +161,8 @@ impl Change<'_> {
             [
                 "channels",
                 "accept_announced" | "accept_unannounced" | "accept_without_anchors" | "accept_unscreened",
-            ] => self.before != Some(&false.into()),
+            ]
+            | ["wallet", "fund_from_withdrawal_change"] => self.before != Some(&false.into()),
             // An empty list admits every peer.
             ["channels", "allowed_peers"] => {
                 items(self.before).is_some_and(<[_]>::is_empty)
@@ -304,6 +305,7 @@ mod tests {
             ("node", "channels.max_capacity_sat = 100000", "channels.max_capacity_sat = 900000"),
             ("node", "channels.min_capacity_sat = 900000", "channels.min_capacity_sat = 100000"),
             ("node", "channels.accept_without_anchors = false", ""),
+            ("node", "wallet.fund_from_withdrawal_change = false", ""),
             ("node", "channels.allowed_peers = ['02ab']", "channels.allowed_peers = []"),
             ("node", "routing.avoid_nodes = ['02ab']", ""),
             ("node", "peers.leave_backup = true", "peers.leave_backup = false"),

@@ -25,7 +25,11 @@ impl Description {
             "node" => {
                 let roles: Table =
                     self.names().into_iter().map(|name| (name.to_owned(), Value::from(self.role(name)))).collect();
-                toml! { operators = { unlisted = "none", roles = roles } }
+                let mut keys = toml! { operators = { unlisted = "none", roles = roles } };
+                if self.is_since_0_8 {
+                    merge(&mut keys, &toml! { wallet.fund_from_withdrawal_change = false });
+                }
+                keys
             }
             "gateway" | "cli" => {
                 // The keys do not exist yet, so `install.sh` fills this file.

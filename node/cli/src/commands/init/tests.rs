@@ -187,6 +187,25 @@ fn only_a_new_node_limits_channels_and_repayments() {
 }
 
 #[test]
+fn only_a_new_node_funds_no_channel_from_the_change_of_a_withdrawal() {
+    let folder = tempfile::tempdir().unwrap();
+    let wallet = |more: &str| {
+        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n{more}")).unwrap();
+        settings(&folder, "localhost/node.toml")["wallet"].clone()
+    };
+    let careful = json!({ "fund_from_withdrawal_change": false });
+    for _ in 0..2 {
+        assert_eq!(wallet(""), careful);
+    }
+    // As version 0.7 has left the folder.
+    fs::remove_file(folder.path().join("out").join(FIRST_VERSION)).unwrap();
+    for _ in 0..2 {
+        assert!(wallet("").is_null());
+    }
+    assert_eq!(wallet("[node.wallet]\nfund_from_withdrawal_change = false"), careful);
+}
+
+#[test]
 fn a_higher_bound_loosens_no_other_rule() {
     let folder = tempfile::tempdir().unwrap();
     let rules = |lines: &str| {

@@ -11,7 +11,7 @@ mod external;
 mod record;
 
 use std::{
-    collections::{BTreeMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -31,7 +31,7 @@ use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
 use super::{close_limits::CloseLimits, unfunded::Unfunded, user_id};
 use crate::{
-    calls::outcomes::Outcomes,
+    calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes},
     commit::{
         broadcaster::BufferedBroadcaster,
         kv::BufferedKv,
@@ -47,7 +47,7 @@ pub struct Fundings {
     parts: FundingParts,
     /// Those that can still change. The key-value store has every one.
     known: Mutex<BTreeMap<u128, Funding>>,
-    /// Why the signer last refused a funding transaction. We tell the operator, but not the peer.
+    /// Why the signer or the wallet last refused a funding transaction. We tell the operator, but not the peer.
     refused: Mutex<Option<(u128, Error)>>,
 }
 
@@ -65,6 +65,8 @@ pub struct FundingParts {
     pub unfunded: Arc<Unfunded>,
     pub outcomes: Arc<Outcomes>,
     pub close_limits: Arc<CloseLimits>,
+    /// Whether a funding may spend the unconfirmed change of a withdrawal.
+    pub takes_withdrawal_change: bool,
 }
 
 /// A channel to ask a peer for.
@@ -158,6 +160,10 @@ impl Fundings {
         };
         let built =
             self.attempt(outputs, sat_per_kw, reserve, &funding.without, |spend| self.parts.wallet.build_spend(spend));
+        // A withdrawal has taken the confirmed coins while the peers answered.
+        if let Err(error @ WalletError::WithdrawalChange) = &built {
+            *self.refused() = Some((funding.id, Error::refused(CHANGE_UNCONFIRMED, error.to_string())));
+        }
         let chosen = built.map_err(|error| error.to_string()).and_then(|psbt| {
             funding.psbt = hex::encode(psbt.serialize());
             funding.choose(&psbt.unsigned_tx, self.parts.network)
@@ -307,7 +313,7 @@ impl Fundings {
         let (fees, height) = (&self.parts.fees, self.parts.wallet.best_block().height);
         let rate = |otherwise: u32| FeeRate::from_sat_per_kwu(chosen.unwrap_or(otherwise).into());
         let spend = Spend {
-            pays: Pays::Funding(outputs),
+            pays: Pays::Funding { outputs, awaited: self.awaited_change() },
             coins: vec![],
             without: without.to_vec(),
             feerate: rate(fees.usual()),
@@ -321,6 +327,17 @@ impl Fundings {
             }
             built => built,
         }
+    }
+
+    /// The coins that a funding may spend only once they are confirmed.
+    fn awaited_change(&self) -> BTreeSet<OutPoint> {
+        if self.parts.takes_withdrawal_change {
+            return BTreeSet::new();
+        }
+        let channels = self.parts.manager.list_channels();
+        let fundings: HashSet<_> =
+            channels.iter().filter_map(|it| it.funding_txo).map(|funding| funding.txid).collect();
+        self.parts.wallet.withdrawal_change(|txid| fundings.contains(&txid))
     }
 
     pub fn get(&self, id: u128) -> Option<Funding> {

@@ -3,7 +3,47 @@
 use super::*;
 
 fn fund(wallet: &Wallet, sat: u64) -> Result<Transaction, WalletError> {
-    Ok(sent(wallet, &wallet.build_spend(&spend(Pays::Funding(amount(sat).payments()), &[], 0))?))
+    Ok(sent(wallet, &wallet.build_spend(&funding(sat, BTreeSet::new()))?))
+}
+
+fn funding(sat: u64, awaited: BTreeSet<OutPoint>) -> Spend {
+    spend(Pays::Funding { outputs: amount(sat).payments(), awaited }, &[], 0)
+}
+
+#[test]
+fn a_funding_takes_more_confirmed_coins_than_a_withdrawal_would_to_avoid_change() {
+    let (wallet, coins) = funded(&[&[LARGE][..], &[COIN; 10]].concat());
+    send(&wallet, 20 * COIN, 0).unwrap();
+    assert_eq!(wallet.preview(&spend(amount(8 * COIN), &[], 0)).unwrap().inputs.len(), 1);
+    assert!(spent(&fund(&wallet, 8 * COIN).unwrap()).iter().all(|coin| coins.contains(coin)));
+}
+
+#[test]
+fn a_funding_waits_for_the_change_of_a_withdrawal_and_of_its_descendants() {
+    let (wallet, _) = funded(&[LARGE, COIN]);
+    let withdrawal = send(&wallet, 20 * COIN, 0).unwrap();
+    let careful = |sat, fundings: &[Txid]| funding(sat, wallet.withdrawal_change(|txid| fundings.contains(&txid)));
+    for build in [Wallet::preview, Wallet::build_spend] {
+        assert!(matches!(build(&wallet, &careful(50 * COIN, &[])), Err(WalletError::WithdrawalChange)));
+        let too_large = build(&wallet, &careful(LARGE, &[]));
+        assert!(matches!(too_large, Err(WalletError::Build(_))), "no block would help");
+    }
+    assert!(wallet.preview(&careful(COIN / 2, &[])).is_ok(), "a confirmed coin is enough");
+
+    // An older node has funded a channel from that change.
+    let older = fund(&wallet, 50 * COIN).unwrap();
+    let next = || wallet.preview(&careful(50 * COIN, &[older.compute_txid()]));
+    assert!(matches!(next(), Err(WalletError::WithdrawalChange)));
+    mine(&wallet, vec![withdrawal]);
+    assert!(next().is_ok(), "the change of a funding holds up no customer");
+}
+
+#[test]
+fn a_funding_waits_for_change_rather_than_spend_many_small_coins() {
+    let (wallet, _) = funded(&[&[LARGE][..], &[2000; 200]].concat());
+    send(&wallet, 20 * COIN, 0).unwrap();
+    let refusal = wallet.preview(&funding(2 * COIN, wallet.withdrawal_change(|_| false)));
+    assert!(matches!(refusal, Err(WalletError::Wasteful { .. })), "{refusal:?}");
 }
 
 #[test]
