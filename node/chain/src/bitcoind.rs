@@ -1,6 +1,7 @@
 //! The replica's bitcoinds as one: each question goes to those that can answer it, and gets the best answer.
 
 use std::{
+    collections::BTreeSet,
     io,
     sync::Arc,
     time::{Duration, Instant},
@@ -42,6 +43,8 @@ pub struct Unspent {
 
 /// How long [`Bitcoind::ask_all`] waits for a first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
+/// How many coins [`Bitcoind::spenders`] names in one request.
+const COINS_AT_ONCE: usize = 1000;
 
 impl Bitcoind {
     /// Starts to check each bitcoind. All connections run on `runtime`. It follows the chain after [`Self::resume`].
@@ -236,6 +239,28 @@ impl Bitcoind {
     /// Those of the transactions that are still in that mempool.
     pub async fn unconfirmed(&self, txids: &[Txid]) -> io::Result<Vec<Transaction>> {
         self.fleet.first(self.fleet.synced().await?, move |rpc| transactions(rpc, txids)).await
+    }
+
+    /// The transactions in that mempool that spend any of these coins, and that bitcoind's height after it has answered.
+    /// So each spend that it knew before is either among them, or in a block up to that height.
+    pub async fn spenders(&self, coins: &[OutPoint]) -> io::Result<(Vec<Transaction>, u32)> {
+        #[derive(Deserialize)]
+        struct Coin {
+            spendingtxid: Option<Txid>,
+        }
+        let ask = move |rpc: Rpc| async move {
+            let mut txids = BTreeSet::new();
+            for some in coins.chunks(COINS_AT_ONCE) {
+                let params = [some.iter().map(|coin| json!({ "txid": coin.txid, "vout": coin.vout })).collect()];
+                let answers: Vec<Coin> = rpc.call(Method::GetTxSpendingPrevout, &params).await?;
+                txids.extend(answers.into_iter().filter_map(|coin| coin.spendingtxid));
+            }
+            let txids = Vec::from_iter(txids);
+            let found = if txids.is_empty() { Vec::new() } else { transactions(rpc.clone(), &txids).await? };
+            let Info { blocks, .. } = rpc.call(Method::GetBlockchainInfo, &[]).await?;
+            Ok((found, blocks))
+        };
+        self.fleet.first(self.fleet.synced().await?, ask).await
     }
 
     /// One result from each synced bitcoind that answers within about two seconds, and at least one.

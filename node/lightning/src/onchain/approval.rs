@@ -96,6 +96,9 @@ impl Onchain {
 
     async fn resume(self: &Arc<Self>, key: &str, token: Option<String>) -> Result<(), Error> {
         let Some(waiting) = WaitingWithdrawal::get(&self.kv, key)? else { return Ok(()) };
+        if let Err(error) = self.must_have_searched().await {
+            return self.change_withdrawal(key, |it| it.reason = error.to_string().replace('\0', ""));
+        }
         let ((payees, key), this) = (self.parse_send(&waiting.request)?, self.clone());
         let step = self.calls.withdraw_once(key, move |asked| async move {
             let (request, token) = (&waiting.request, token.as_deref());

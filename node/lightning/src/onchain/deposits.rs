@@ -39,7 +39,7 @@ impl Onchain {
 
 /// Lists the mempool, and reads its transactions until the next list is due.
 async fn look(onchain: &Onchain, backlog: &mut Backlog) -> io::Result<()> {
-    let Onchain { bitcoind, wallet, calls, channels, .. } = onchain;
+    let Onchain { bitcoind, wallet, calls, mempool_search, .. } = onchain;
     let queue = calls.queue();
     let began = Instant::now();
     let listed = bitcoind.mempool().await?;
@@ -64,7 +64,7 @@ async fn look(onchain: &Onchain, backlog: &mut Backlog) -> io::Result<()> {
         });
     }
     if backlog.unread.is_empty() {
-        channels.restore.has_read_mempool();
+        mempool_search.note_all_read();
     }
     sleep_until(due).await;
     Ok(())

@@ -36,7 +36,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
-use self::{errors::wallet_error, labels::Kind};
+use self::{errors::wallet_error, labels::Kind, unknown::MempoolSearch};
 use super::{
     calls::{
         Calls,
@@ -62,6 +62,7 @@ pub struct Onchain {
     pub(crate) gateways: Arc<Gateways>,
     /// Says how much to reserve for the fees of closes.
     pub(crate) channels: Arc<Channels>,
+    pub(crate) mempool_search: MempoolSearch,
 }
 
 impl Onchain {

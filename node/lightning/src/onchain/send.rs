@@ -101,7 +101,7 @@ impl Onchain {
         token: Option<&str>,
         waiting: Option<&WaitingWithdrawal>,
     ) -> Result<v1::SendCoinsResponse, Error> {
-        self.channels.restore.admit_withdrawal().await?;
+        self.admit_withdrawal().await?;
         let scripts = payees.scripts().map(|script| script.to_hex_string()).collect();
         // A batch takes long to get its turns, so it first asks whether it still waits.
         if let (Some(waiting), [_, ..]) = (waiting, &request.more_payouts[..]) {

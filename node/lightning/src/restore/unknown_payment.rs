@@ -7,11 +7,7 @@
 //! The wallet adopts the transaction, and so the next leader would not find it again. That is why this hold is stored.
 //! The node never marks the guard itself, because that closes every channel.
 
-use std::time::Duration;
-
 use bitcoin::{Transaction, absolute::LockTime};
-use holdfast_proto::error::Error;
-use tokio::time::{Instant, sleep};
 
 use super::{ACCEPTED_AT, Restore, State};
 use crate::commit::{kv::BufferedKv, stored};
@@ -23,11 +19,6 @@ const PROOF: (&str, &str) = ("signer", "unknown-payment");
 /// The wallet's height when a leader first looked for such payments. Earlier releases have broadcast transactions that
 /// they did not keep, and another program may have used the seed before.
 const WATCHED_SINCE: (&str, &str) = ("signer", "payments-watched-since");
-/// Exists from a long absence until a leader has read the whole mempool.
-const MEMPOOL_UNREAD: (&str, &str) = ("signer", "mempool-unread");
-/// How long a withdrawal waits for that.
-const PATIENCE: Duration = Duration::from_secs(5);
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Restore {
     /// Call it with the stored wallet's height, before the wallet catches up with the chain.
@@ -68,29 +59,6 @@ impl Restore {
             self.kv.delete(PROOF.0, PROOF.1);
             self.note_orders_lost();
         }
-    }
-
-    /// Call it after a long absence, because the mempool may then have such a payment.
-    pub fn await_mempool(&self) {
-        self.kv.stage(MEMPOOL_UNREAD.0, MEMPOOL_UNREAD.1, vec![1]);
-    }
-
-    /// Notes that the wallet has seen every transaction of the mempool.
-    pub fn has_read_mempool(&self) {
-        self.kv.stage_delete(MEMPOOL_UNREAD.0, MEMPOOL_UNREAD.1);
-    }
-
-    /// Like [`Self::admit`], but after a long absence it first waits a moment for the mempool.
-    pub async fn admit_withdrawal(&self) -> Result<(), Error> {
-        let deadline = Instant::now() + PATIENCE;
-        while self.kv.get(MEMPOOL_UNREAD.0, MEMPOOL_UNREAD.1).is_some() {
-            if Instant::now() >= deadline {
-                let why = "the node was away for long, and still searches the mempool for withdrawals: repeat the call";
-                return Err(Error::unavailable(why));
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        self.admit()
     }
 
     fn watched_since(&self) -> Option<u32> {
@@ -162,16 +130,6 @@ mod tests {
         restore.decide();
         restore.saw_unknown_payment(&payment(UPGRADE_HEIGHT + 2));
         assert_eq!(restore.admit(), Ok(()));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn p6_after_a_long_absence_no_leader_withdraws_until_one_has_read_the_mempool() {
-        let kv = empty();
-        lead(&kv, 0, UPGRADE_HEIGHT).await_mempool();
-        let next = lead(&kv, 0, UPGRADE_HEIGHT);
-        assert!(matches!(next.admit_withdrawal().await, Err(Error::Unavailable { .. })) && next.admit().is_ok());
-        next.has_read_mempool();
-        assert_eq!(next.admit_withdrawal().await, Ok(()));
     }
 
     #[test]

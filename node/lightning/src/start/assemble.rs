@@ -244,6 +244,7 @@ fn onchain(
         broadcaster: broadcaster.clone(),
         kv: kv.clone(),
         channels: channels.clone(),
+        mempool_search: Default::default(),
     })
 }
 

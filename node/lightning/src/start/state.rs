@@ -220,7 +220,6 @@ impl NodeState {
             let awaited =
                 resume.active().filter(|id| !pending.contains(id) && peer_of_unspent(&chain_monitor, *id).is_some());
             restore.listen_for(awaited.collect());
-            restore.await_mempool();
         }
         keys.set_awaits_peers(restore.is_listening());
         queue.rebroadcast_closes();

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use bitcoin::{BlockHash, Network, Transaction, consensus::encode::deserialize_hex};
+use bitcoin::{
+    BlockHash, Network, OutPoint, Transaction,
+    consensus::encode::{deserialize_hex, serialize_hex},
+};
 use holdfast_chain::{Bitcoind, BitcoindAuth, Endpoint};
 use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
 use lightning_block_sync::BlockSource;
@@ -95,6 +98,21 @@ impl Server {
             "testmempoolaccept" => {
                 let verdict = json!({ "allowed": false, "reject-reason": "mempool-script-verify-flag-failed" });
                 return Some(Answer::Result(json!([verdict])));
+            }
+            "gettxspendingprevout" => {
+                let chain = self.chain.lock().unwrap();
+                let spender = |coin: &Value| {
+                    let [txid, vout] = ["txid", "vout"].map(|key| coin[key].clone());
+                    let coin = OutPoint::new(from_value(txid).unwrap(), from_value(vout).unwrap());
+                    let txid = chain.spender(&coin).map(Transaction::compute_txid);
+                    json!({ "spendingtxid": txid.filter(|txid| chain.height_of(txid).is_none()) })
+                };
+                return Some(Answer::Result(params[0].as_array().unwrap().iter().map(spender).collect()));
+            }
+            "getrawtransaction" => {
+                let chain = self.chain.lock().unwrap();
+                let found = chain.unconfirmed(from_value(params[0].clone()).unwrap()).map(serialize_hex);
+                return Some(found.map_or(Answer::Error(-5, "not in the mempool"), |hex| Answer::Result(hex.into())));
             }
             "getblock" => self.fetched.lock().unwrap().push(from_value(params[0].clone()).unwrap()),
             _ => {}

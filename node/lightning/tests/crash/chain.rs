@@ -235,6 +235,10 @@ impl Chain {
         self.known.contains_key(txid)
     }
 
+    pub fn unconfirmed(&self, txid: Txid) -> Option<&Transaction> {
+        self.known.get(&txid).filter(|known| known.height.is_none()).map(|known| &known.tx)
+    }
+
     pub fn height_of(&self, txid: &Txid) -> Option<u32> {
         self.known.get(txid).and_then(|known| known.height)
     }

@@ -87,6 +87,24 @@ fn p6_an_unmarked_image_is_held_by_a_withdrawal_that_it_does_not_know() {
     }
 }
 
+/// This world's leader never reads the whole mempool, as a real one has not just after its start.
+#[test]
+fn p6_a_recent_image_searches_the_mempool_before_it_withdraws() {
+    let mut world = World::with_ordered_withdrawal();
+    let (image, progress) = (world.store.back_up(), *world.around.progress.lock().unwrap());
+    let sent = world.witness(world.withdrawal()).unwrap();
+    world.quiesce();
+    *world.around.progress.lock().unwrap() = progress;
+    world.restore(image);
+    assert_eq!(world.ours.node.restore().behind(), None);
+
+    let heard = world.signer.heard();
+    let before = signatures(&heard);
+    assert!(world.repeat_is_in_doubt());
+    assert_eq!(signatures(&heard), before);
+    assert!(world.ours.node.restore().behind().is_some_and(|why| why.contains(&sent.txid)));
+}
+
 /// The signers tell of the image in their answer to the report of the failure.
 #[test]
 fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
