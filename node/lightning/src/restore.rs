@@ -43,7 +43,7 @@ use tokio::{
     time::timeout,
 };
 
-pub use self::may_be_done::{GUARD_BEHIND, may_be_done};
+pub use self::may_be_done::{GUARD_BEHIND, is_guard_behind, may_be_done};
 use crate::{
     clock::since_epoch,
     commit::{kv::BufferedKv, queue::CommitLock, stored},

@@ -25,6 +25,11 @@ async fn p6_an_old_copy_of_the_guard_costs_no_money() {
     // Both signers remember newer commits than the copy has.
     let newest = scene.explain(guard.restore(&old).await).unwrap();
     both_refuse(&scene, &asker).await;
+    let bill = bob.invoice(AMOUNT_MSAT, "asked while the guard is old").await.unwrap();
+    let pay = ["pay", &bill, "--idempotency-key", "in-doubt", "--label", "in-doubt"];
+    assert_eq!(scene.cli(&pay).status.code(), Some(75));
+    let listed = scene.ok(&["payment", "list", "--label", "in-doubt"]);
+    assert_eq!(listed["payments"][0]["status"], "pending", "lost records may have paid it: {listed}");
     let hash = pay_until_refused(&scene, alice, &invoice).await.unwrap();
     assert_eq!(alice.outcomes(hash), [], "a payment ended although nothing could be recorded");
 
@@ -35,6 +40,7 @@ async fn p6_an_old_copy_of_the_guard_costs_no_money() {
     }
     let outcome = scene.explain(alice.outcome(hash, PROMPT).await).unwrap();
     assert!(matches!(outcome, Outcome::Succeeded { .. }), "{outcome:?}");
+    assert_eq!(scene.ok(&pay)["status"], "succeeded");
     payments_flow(&scene).await;
     scene.check_journal(&[BEHIND]).unwrap();
 

@@ -246,6 +246,10 @@ impl PaymentEvents {
         let spare_msat = record.filter(|it| Some(it.budget.max_fee_msat) == max_fee_msat).map_or(0, |it| it.spare_msat);
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat, spare_msat, note) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
+            // As above: the signers can learn of an old image before the leader does.
+            if crate::restore::is_guard_behind(&error) {
+                return;
+            }
             self.accepted.invoice_refused(locked, payment_id.0, &error);
             return self.manager.abandon_payment(payment_id);
         }

@@ -28,6 +28,11 @@ impl Restore {
     }
 }
 
+/// Whether the signers have refused because their guard lacks records. That is no proof that a request was not carried out.
+pub fn is_guard_behind(error: &Error) -> bool {
+    matches!(error, Error::Refused { rule, .. } if rule == GUARD_BEHIND)
+}
+
 /// Says that commits which the database has lost may have carried out the request.
 pub fn may_be_done(why: impl Into<String>) -> Error {
     MayBeDone::new(DATABASE_BEHIND, why).into()

@@ -33,7 +33,7 @@ use crate::{
     gateways::{Subject, Submission, is_denial},
     payments::records::payment_message,
     quarantine::{Suspect, trail::blame},
-    restore::{MAY_BE_LOST, may_be_done},
+    restore::{MAY_BE_LOST, is_guard_behind, may_be_done},
 };
 
 /// A payment that a caller asks for.
@@ -209,7 +209,7 @@ impl Sending {
                 if is_internal && self.restore.is_undecided() {
                     return Err(may_be_done(format!("{error}, but {MAY_BE_LOST}")));
                 }
-                if outgoing.submission.is_some() && is_denial(&error) {
+                if outgoing.submission.is_some() && is_denial(&error) && !is_guard_behind(&error) {
                     place.block(|| queue.with_state(|_| self.turn_away(outgoing, &error))).await;
                     self.calls.committed().await?;
                 }
@@ -218,6 +218,8 @@ impl Sending {
         };
         drop(turn);
         let approval = self.approve(id, &record).await;
+        // The payment stays pending then, and its caller hears of the doubt at once.
+        let doubt = approval.clone().err().filter(is_guard_behind);
         let stepped = place.block(|| {
             let peers = self.peers();
             queue.with_state(|locked| {
@@ -235,7 +237,7 @@ impl Sending {
         });
         let (over, committed) = stepped.await;
         committed.await?;
-        over
+        doubt.map_or(over, Err)
     }
 
     /// Stores a payment that [lost commits](super::lost) may have paid. No check applies: a refusal would say "not paid".

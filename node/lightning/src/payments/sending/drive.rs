@@ -30,10 +30,13 @@ use crate::{
     gateways::is_denial,
     payments::forwarding::forwards::YOUTH,
     quarantine::{Suspect, trail::blamed},
+    restore::is_guard_behind,
 };
 
 pub(super) const LOOK: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// How often to ask signers whose guard lacks records. The payment must not fail meanwhile: those records may have paid it.
+pub(super) const GUARD_PAUSE: Duration = Duration::from_secs(2);
 /// No round begins later, because the signers keep an approval only for a day.
 pub(super) const OLDEST: Duration = Duration::from_secs(12 * 3600);
 
@@ -209,6 +212,7 @@ impl Sending {
             approval if !entry.probes.is_empty() => self.rehearse(PaymentId(id), &mut entry, approval.is_ok()),
             Ok(()) => self.try_round(locked, PaymentId(id), &mut entry, peers),
             Err(error) if is_pending(&error) => self.await_approvers(&mut entry),
+            Err(error) if is_guard_behind(&error) => Next::Wait(GUARD_PAUSE),
             Err(error) if lacks_room(&error) && entry.record.age() < entry.record.budget.timeout.min(OLDEST) => {
                 Next::Wait((entry.record.age() / 4).clamp(LOOK, LONGEST_PAUSE))
             }

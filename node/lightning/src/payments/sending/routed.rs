@@ -22,7 +22,7 @@ use tokio::task::block_in_place;
 use super::{
     Sending,
     accepted::{Accepted, Record, Stage, reservation},
-    drive::{LOOK, OLDEST, Peers},
+    drive::{GUARD_PAUSE, LOOK, OLDEST, Peers},
     job::{Job, Transfer, damaged},
     parts::Part,
     unused_orders::Payee,
@@ -35,6 +35,7 @@ use crate::{
         forwarding::forwards::YOUTH,
         records::{EndedPart, outbound_part},
     },
+    restore::is_guard_behind,
 };
 
 #[derive(Clone, Serialize, Deserialize)]
@@ -122,6 +123,9 @@ impl Sending {
     fn step_routed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut approval: Option<Approval>, peers: Peers) {
         let entry = self.accepted.get(&id).filter(|entry| matches!(entry.record.job, Job::Routed(_)));
         let Some(mut entry) = entry.filter(|_| self.may_act()) else { return };
+        let awaits_guard = |(_, answer): &mut Approval| answer.as_ref().is_err_and(is_guard_behind);
+        let pause =
+            if entry.record.age() < OLDEST && approval.take_if(awaits_guard).is_some() { GUARD_PAUSE } else { LOOK };
         let (shares, mut open, mut refusal) = (entry.record.shares().to_vec(), Vec::new(), None);
         for mut share in shares {
             let is_asked = matches!(share.stage, Stage::Unapproved { .. });
@@ -140,7 +144,7 @@ impl Sending {
             }
         }
         let (is_over, verdict) = (open.is_empty(), entry.record.verdict());
-        entry.due = open.iter().any(|share| share.stage != Stage::Begun).then(|| Instant::now() + LOOK);
+        entry.due = open.iter().any(|share| share.stage != Stage::Begun).then(|| Instant::now() + pause);
         entry.record.job = Job::Routed(open);
         self.accepted.put(locked, id, entry);
         if is_over {
