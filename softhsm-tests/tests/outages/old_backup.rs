@@ -4,10 +4,17 @@
 use std::process::Output;
 
 use anyhow::Result;
+use base64::{Engine, engine::general_purpose::STANDARD};
 use bitcoin::{Address, Amount};
 use holdfast_local::{Deployment, Probe, web};
 use holdfast_proto::node::v1::{self, ChannelState};
-use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    onchain::outpoint,
+    rest::{Rest, text},
+};
+use serde_json::json;
+use tonic::Code;
 
 /// More than a wallet watches beyond the last address that it has given out.
 const ADDRESSES: i32 = 40;
@@ -119,6 +126,51 @@ async fn p6_a_second_restore_holds_a_withdrawal_as_the_first_did() -> Result<()>
         scene.ok(&["database", "accept-loss", "--yes"]);
         assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
         scene.ok(&["database", "decide", "--rest", "--failed"]);
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_held_node_refuses_no_spending_call_on_any_interface() -> Result<()> {
+    let builder = Deployment::builder().replicas(1).counterparties(&["bob"]).admin_gateways();
+    let scene = Scene::start(builder.durable(false)).await?;
+    let bob = scene.bob();
+    scene.fund_all(2, Amount::from_sat(1_000_000)).await?;
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    let payees = [bob.new_address().await?.to_string(), bob.new_address().await?.to_string()];
+    let payouts = payees.each_ref().map(|payee| format!("{payee}=50000sat"));
+    let batch = ["wallet", "send-many", &payouts[0], &payouts[1], "--idempotency-key", "batch"];
+    let sent = scene.ok(&batch);
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+
+    let bump = ["wallet", "bump", text(&sent["txid"]), "--fee-rate", "9"];
+    for command in [&batch[..], &bump, &["wallet", "consolidate"]] {
+        let Output { status, stderr, .. } = scene.cli(command);
+        let said = String::from_utf8_lossy(&stderr);
+        assert!(status.code() == Some(75) && said.contains("database-behind"), "{command:?}: {said}");
+    }
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "admin", &[])?;
+    let invoice = bob.invoice(1000, "held").await?;
+    let peer = bob.node_id();
+    let channel = json!({ "node_pubkey": STANDARD.encode(peer.serialize()), "local_funding_amount": 100_000 });
+    for (route, request) in [
+        ("POST /v1/transactions", json!({ "addr": payees[0], "amount": 50_000 })),
+        ("POST /v1/transactions/many", json!({ "AddrToAmount": { &payees[0]: 50_000, &payees[1]: 50_000 } })),
+        ("POST /v2/router/send", json!({ "payment_request": invoice })),
+        ("POST /v1/channels/transactions", json!({ "payment_request": invoice })),
+        ("POST /v1/channels", channel.clone()),
+        ("POST /v1/channels/batch", json!({ "channels": [channel] })),
+    ] {
+        let (_, answer) = rest.call(route, request).await?;
+        // A stream wraps its error.
+        let error = answer.get("error").unwrap_or(&answer);
+        let is_doubt = error["code"] == Code::Internal as i32 && text(&error["message"]).contains("database-behind");
+        assert!(is_doubt, "{route}: {answer}");
     }
     Ok(())
 }
