@@ -5,6 +5,7 @@ use holdfast_postgres::Failure;
 use tokio_postgres::Row;
 
 use super::from_bigint;
+use super::pages::Sequences;
 use super::read::{PgReader, array, period, unsigned};
 
 impl PgReader {
@@ -15,17 +16,20 @@ impl PgReader {
         before: Option<u64>,
         filter: ForwardFilter<'_>,
     ) -> Result<Vec<ForwardRow>, ReadError> {
-        let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
         let (since, until, channel) = parameters(&filter);
         let [incoming, outgoing] = ends(&filter);
-        let (page, order) = if filter.from_oldest.is_some() { (PAGE_UPWARDS, OLDEST) } else { (PAGE, NEWEST) };
+        let (range, order) = match filter.from_oldest {
+            Some(_) => (Sequences::after(before.unwrap_or(0)), "ORDER BY sequence"),
+            None => (Sequences::before(before), "ORDER BY sequence DESC"),
+        };
+        let page = self.narrow(range, ("forwards", "at"), (filter.since_ms, filter.until_ms)).await?.condition();
         let skipped =
             to_bigint("skip", filter.from_oldest.filter(|_| before.is_none()).unwrap_or(0)).unwrap_or(i64::MAX);
         let enough = skipped.saturating_add(limit.into());
-        // Two queries, because each has an index by time.
+        // Two queries, because each has its own index.
         let first = |whose| {
             format!(
-                "(SELECT * FROM holdfast.forwards WHERE {whose} AND {ENDS} AND {PERIOD} AND {page} {order} LIMIT $7)"
+                "(SELECT * FROM holdfast.forwards WHERE {whose} AND {ENDS} AND {PERIOD} AND {page} {order} LIMIT $6)"
             )
         };
         let rows = match channel {
@@ -33,10 +37,9 @@ impl PgReader {
             Some(_) => [first("incoming_channel = $3"), first("outgoing_channel = $3 AND incoming_channel <> $3")]
                 .join(" UNION ALL "),
         };
-        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $8 OFFSET $9");
+        let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $7 OFFSET $8");
         let limit = i64::from(limit);
-        self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing, &before, &enough, &limit, &skipped], forward)
-            .await
+        self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing, &enough, &limit, &skipped], forward).await
     }
 
     pub async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
@@ -72,15 +75,6 @@ const PERIOD: &str = "at >= to_timestamp($1) AND at < to_timestamp($2)";
 
 const ENDS: &str = "($4::bytea[] IS NULL OR incoming_channel = ANY($4))
     AND ($5::bytea[] IS NULL OR outgoing_channel = ANY($5))";
-
-const PAGE: &str = "($6::bigint IS NULL OR (at, sequence) <
-    (SELECT at, $6 FROM holdfast.forwards WHERE sequence <= $6 ORDER BY sequence DESC LIMIT 1))";
-
-const PAGE_UPWARDS: &str = "($6::bigint IS NULL OR (at, sequence) >
-    (SELECT at, $6 FROM holdfast.forwards WHERE sequence >= $6 ORDER BY sequence LIMIT 1))";
-
-const NEWEST: &str = "ORDER BY at DESC, sequence DESC";
-const OLDEST: &str = "ORDER BY at, sequence";
 
 fn forward(row: &Row) -> Result<ForwardRow, Failure> {
     Ok(ForwardRow {

@@ -24,6 +24,7 @@ mod ledger;
 mod load;
 mod lookups;
 pub(crate) mod migrate;
+mod pages;
 mod payments;
 mod presence;
 pub(crate) mod purpose;

@@ -9,6 +9,7 @@ use tokio_postgres::Row;
 use tokio_postgres::types::Json;
 
 use super::from_bigint;
+use super::pages::{Sequences, bigint};
 use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
 use super::text::{given, text};
@@ -21,17 +22,22 @@ impl PgReader {
         before: Option<u64>,
         filter: &PaymentFilter,
     ) -> Result<Vec<PaymentRow>, ReadError> {
-        let before = before.map(|before| to_bigint("before", before).unwrap_or(i64::MAX));
-        let (since, until) = period(filter.since_ms, filter.until_ms);
-        let bigint = |after| to_bigint("after", after).unwrap_or(i64::MAX);
-        let (page, before) = match filter.order {
-            PaymentOrder::NewestFirst => (PAGE.to_owned(), before),
-            PaymentOrder::CreatedAfter(after) => (PAGE_UPWARDS.to_owned(), before.or(Some(bigint(after)))),
-            PaymentOrder::SettledAfter(after) => (page_of_settled(bigint(after)), before),
+        let narrow = |range| self.narrow(range, ("payments", "created_at"), (filter.since_ms, filter.until_ms));
+        let (page, order) = match filter.order {
+            PaymentOrder::NewestFirst => (narrow(Sequences::before(before)).await?.condition(), "sequence DESC"),
+            PaymentOrder::CreatedAfter(after) => {
+                (narrow(Sequences::after(before.unwrap_or(after))).await?.condition(), "sequence")
+            }
+            PaymentOrder::SettledAfter(after) => (settled_after(after, before), "settle_sequence"),
         };
-        let sql = format!("{PAYMENT} FROM {} WHERE {} AND {page}", source(filter), conditions(filter));
+        let sql = format!(
+            "{PAYMENT} FROM {} WHERE {} AND {page} ORDER BY {order} LIMIT $4",
+            source(filter),
+            conditions(filter)
+        );
+        let (since, until) = period(filter.since_ms, filter.until_ms);
         let label = filter.label.as_deref().map(|label| text(label).into_bytes());
-        self.rows(&sql, &[&since, &until, &label, &before, &i64::from(limit)], payment).await
+        self.rows(&sql, &[&since, &until, &label, &i64::from(limit)], payment).await
     }
 
     /// The payment with this id; if the node paid itself, the outbound one.
@@ -160,19 +166,15 @@ const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
     WHERE k.key = $1 AND NOT EXISTS (SELECT FROM holdfast.payments i
         WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)";
 
-const PAGE: &str = "($4::bigint IS NULL OR (created_at, sequence) <
-    (SELECT created_at, $4 FROM holdfast.payments WHERE sequence <= $4 ORDER BY sequence DESC LIMIT 1))
-    ORDER BY created_at DESC, sequence DESC LIMIT $5";
-
-const PAGE_UPWARDS: &str = "(created_at, sequence) >
-    (SELECT created_at, $4::bigint FROM holdfast.payments WHERE sequence >= $4 ORDER BY sequence LIMIT 1)
-    ORDER BY created_at, sequence LIMIT $5";
-
-fn page_of_settled(after: i64) -> String {
-    format!(
-        "settle_sequence > COALESCE((SELECT settle_sequence FROM holdfast.payments WHERE sequence = $4::bigint), {after})
-        ORDER BY settle_sequence LIMIT $5"
-    )
+/// A later page begins after the payment with sequence `last`.
+fn settled_after(after: u64, last: Option<u64>) -> String {
+    let after = bigint(after);
+    match last.map(bigint) {
+        None => format!("settle_sequence > {after}"),
+        Some(last) => format!(
+            "settle_sequence > COALESCE((SELECT settle_sequence FROM holdfast.payments WHERE sequence = {last}), {after})"
+        ),
+    }
 }
 
 fn payment(row: &Row) -> Result<PaymentRow, Failure> {

@@ -19,6 +19,7 @@ mod model;
 mod moves;
 mod opening;
 mod outside;
+mod pages;
 mod payable;
 mod payments;
 mod plans;

@@ -275,8 +275,7 @@ async fn the_few_payments_of_one_direction_are_found_without_reading_all_others(
     assert_eq!(reader.payments(101, Some(found[1].sequence), &invoices).await.unwrap(), found[2..]);
     // The server updates its statistics when the session ends.
     drop(reader);
-    until(&admin, "SELECT idx_scan > 0 FROM pg_stat_user_indexes WHERE indexrelname = 'payments_listed_by_direction'")
-        .await;
+    until(&admin, "SELECT idx_scan > 0 FROM pg_stat_user_indexes WHERE indexrelname = 'payments_paged_invoices'").await;
     let read = "SELECT seq_tup_read FROM pg_stat_user_tables WHERE relname = 'payments'";
     assert_eq!(admin.query_one(read, &[]).await.unwrap().get::<_, i64>(0), 0, "rows read one after another");
 }
