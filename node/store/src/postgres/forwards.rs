@@ -39,7 +39,7 @@ impl PgReader {
         };
         let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $7 OFFSET $8");
         let limit = i64::from(limit);
-        self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing, &enough, &limit, &skipped], forward).await
+        self.list(&sql, &[&since, &until, &channel, &incoming, &outgoing, &enough, &limit, &skipped], forward).await
     }
 
     pub async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
@@ -50,7 +50,7 @@ impl PgReader {
             Some(_) => "(incoming_channel = $3 OR outgoing_channel = $3)",
         };
         let sql = format!("{TOTALS} WHERE {whose} AND {ENDS} AND {PERIOD}");
-        let totals = self.rows(&sql, &[&since, &until, &channel, &incoming, &outgoing], totals).await?;
+        let totals = self.list(&sql, &[&since, &until, &channel, &incoming, &outgoing], totals).await?;
         totals.first().copied().ok_or_else(|| ReadError::Broken("a sum returned no row".into()))
     }
 }

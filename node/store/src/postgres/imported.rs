@@ -122,7 +122,10 @@ impl PgReader {
                 query.limit,
                 records.len()
             );
-            records.extend(self.rows_typed(&sql, &[], record).await?);
+            records.extend(match hash {
+                Some(_) => self.rows_typed(&sql, &[], record).await?,
+                None => self.list(&sql, &[], record).await?,
+            });
         }
         let sql = "SELECT COALESCE(max(CASE WHEN $1 THEN last_inbound ELSE last_outbound END), 0),
             COALESCE(max(last_settle_index), 0), COALESCE(sum(new_payments), 0)::bigint,

@@ -12,7 +12,7 @@ impl PgReader {
     /// Up to `limit` entries that precede the one with sequence `before`, newest first.
     pub async fn ledger(&self, limit: u32, before: Option<u64>) -> Result<Vec<LedgerRow>, ReadError> {
         let before = before.and_then(|before| to_bigint("before", before).ok()).unwrap_or(i64::MAX);
-        self.rows(ENTRIES, &[&before, &i64::from(limit)], entry).await
+        self.list(ENTRIES, &[&before, &i64::from(limit)], entry).await
     }
 
     pub async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {

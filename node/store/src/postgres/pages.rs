@@ -50,7 +50,7 @@ impl PgReader {
         let [first, last] =
             ["ASC", "DESC"].map(|way| format!("(SELECT {time} FROM {rows} ORDER BY sequence {way} LIMIT 1)"));
         let outside = format!("SELECT FROM ({first} UNION ALL {last}) AS ends WHERE NOT ({in_period})");
-        if self.rows(&outside, &[&since, &until], |_| Ok(())).await?.is_empty() {
+        if self.list(&outside, &[&since, &until], |_| Ok(())).await?.is_empty() {
             return Ok(range);
         }
         // The addition keeps the planner from walking along the sequences until it meets the period.
@@ -58,7 +58,7 @@ impl PgReader {
             "SELECT COALESCE(min(sequence + 0), 1), COALESCE(max(sequence + 0), 0) FROM {rows} AND {in_period}"
         );
         let decode = |row: &Row| Ok(Sequences { first: row.try_get(0)?, last: row.try_get(1)? });
-        Ok(self.rows(&sql, &[&since, &until], decode).await?.pop().unwrap_or(range))
+        Ok(self.list(&sql, &[&since, &until], decode).await?.pop().unwrap_or(range))
     }
 }
 

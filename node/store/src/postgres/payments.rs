@@ -14,6 +14,9 @@ use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
 use super::text::{given, text};
 
+/// Without a filter, so many payments cost about as much as a lookup.
+const FEW: i64 = 20;
+
 impl PgReader {
     /// Up to `limit` payments that follow the one with sequence `before`, in the filter's order.
     pub async fn payments(
@@ -37,7 +40,12 @@ impl PgReader {
         );
         let (since, until) = period(filter.since_ms, filter.until_ms);
         let label = filter.label.as_deref().map(|label| text(label).into_bytes());
-        self.rows(&sql, &[&since, &until, &label, &i64::from(limit)], payment).await
+        let limit = i64::from(limit);
+        // The status page and the metrics must not wait for other lists.
+        if limit <= FEW && *filter == PaymentFilter::default() {
+            return self.rows(&sql, &[&since, &until, &label, &limit], payment).await;
+        }
+        self.list(&sql, &[&since, &until, &label, &limit], payment).await
     }
 
     /// The payment with this id; if the node paid itself, the outbound one.
@@ -88,13 +96,13 @@ impl PgReader {
         let columns = PART.replace(" FROM holdfast.", ", payment_id, direction = 'inbound' FROM holdfast.");
         let ids: Vec<&[u8]> = ids.iter().map(<[u8; 32]>::as_slice).collect();
         let decode = |row: &Row| Ok(((array(row.try_get(9)?)?, row.try_get(10)?), part(row)?));
-        self.rows(&format!("{columns} WHERE payment_id = ANY ($1) ORDER BY sequence"), &[&ids], decode).await
+        self.list(&format!("{columns} WHERE payment_id = ANY ($1) ORDER BY sequence"), &[&ids], decode).await
     }
 
     pub async fn payment_count(&self, filter: &PaymentFilter) -> Result<i64, ReadError> {
         let sql = format!("SELECT count(*) FROM holdfast.payments WHERE {}", conditions(filter));
         let ((since, until), label) = (period(None, None), None::<Vec<u8>>);
-        Ok(self.rows(&sql, &[&since, &until, &label], |row| Ok(row.try_get(0)?)).await?.pop().unwrap_or(0))
+        Ok(self.list(&sql, &[&since, &until, &label], |row| Ok(row.try_get(0)?)).await?.pop().unwrap_or(0))
     }
 
     pub async fn part(&self, part_id: [u8; 32]) -> Result<Option<PartRow>, ReadError> {
@@ -118,7 +126,7 @@ impl PgReader {
     /// Up to `limit` offers created before the one with sequence `before`, newest first.
     pub async fn offers(&self, limit: u32, before: Option<u64>) -> Result<Vec<OfferRow>, ReadError> {
         let sql = format!("{OFFER} WHERE sequence < $1 ORDER BY sequence DESC LIMIT $2");
-        self.rows(&sql, &[&page_end(before), &i64::from(limit)], offer).await
+        self.list(&sql, &[&page_end(before), &i64::from(limit)], offer).await
     }
 
     pub async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {

@@ -46,3 +46,9 @@ pub(crate) const READ_OWN: Purpose = Purpose {
     settings: "-c idle_in_transaction_session_timeout=2000 -c statement_timeout=10000 -c jit=off",
     reads_standby: false,
 };
+
+/// Answers the lists of a [`READ`] session.
+pub(crate) const LIST: Purpose = Purpose { name: "list", ..READ };
+
+/// Answers the lists of a [`READ_OWN`] session.
+pub(crate) const LIST_OWN: Purpose = Purpose { name: "list-own", ..READ_OWN };

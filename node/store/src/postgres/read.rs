@@ -9,7 +9,7 @@ use std::time::Duration;
 use holdfast_model::{ChannelRow, ChannelState, Opening, PeerRow, ReadError};
 use holdfast_postgres::{Deadline, Durability, Failure, PgConfig, Purpose, Session, answered};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, OnceCell};
+use tokio::sync::{Mutex, OnceCell, Semaphore};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Json, ToSql, Type};
@@ -20,15 +20,29 @@ use super::purpose;
 use super::sequences;
 use super::text::given;
 
-/// Uses one connection, which it opens when first needed, and again if it breaks.
+/// Postgres runs the statements of a connection one after another, and a list can take seconds. So lists have a connection
+/// of their own, and delay no payment, lookup or health check.
 pub struct PgReader {
     config: PgConfig,
-    purpose: Purpose,
-    session: Mutex<Option<Arc<Connection>>>,
+    main: Link,
+    lists: Link,
+    list_turns: Semaphore,
     /// Whether the schema exists. Once created, it stays.
     has_tables: AtomicBool,
     /// Where the connection's tasks run. By default, on the runtime of the first query.
     runtime: Option<Handle>,
+}
+
+/// A connection that is opened when first needed, and again if it breaks.
+struct Link {
+    purpose: Purpose,
+    current: Mutex<Option<Arc<Connection>>>,
+}
+
+impl Link {
+    fn new(purpose: Purpose) -> Self {
+        Self { purpose, current: Mutex::new(None) }
+    }
 }
 
 struct Connection {
@@ -38,6 +52,10 @@ struct Connection {
 }
 
 impl Connection {
+    fn is_to_standby(&self) -> bool {
+        self.session.timeline.is_none()
+    }
+
     async fn check_sequences(&self) -> Result<(), tokio_postgres::Error> {
         self.sequences_checked.get_or_try_init(|| sequences::catch_up(&self.session.client)).await.copied()
     }
@@ -78,16 +96,23 @@ pub struct TakeoverRow {
 
 impl PgReader {
     pub fn new(config: PgConfig) -> Self {
-        Self::for_purpose(config, purpose::READ)
+        Self::for_purposes(config, purpose::READ, purpose::LIST)
     }
 
     /// For the leader: never reads from a standby, which may lag behind its commits.
     pub fn of_primary(config: PgConfig) -> Self {
-        Self::for_purpose(config, purpose::READ_OWN)
+        Self::for_purposes(config, purpose::READ_OWN, purpose::LIST_OWN)
     }
 
-    fn for_purpose(config: PgConfig, purpose: Purpose) -> Self {
-        Self { config, purpose, session: Mutex::new(None), has_tables: AtomicBool::new(false), runtime: None }
+    fn for_purposes(config: PgConfig, main: Purpose, lists: Purpose) -> Self {
+        Self {
+            config,
+            main: Link::new(main),
+            lists: Link::new(lists),
+            list_turns: Semaphore::new(LISTS_AT_ONCE),
+            has_tables: AtomicBool::new(false),
+            runtime: None,
+        }
     }
 
     /// Runs the connection's tasks on another runtime, which may go on while this one's threads are blocked.
@@ -98,7 +123,7 @@ impl PgReader {
     /// All channels, closed ones included.
     pub async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
         let sql = format!("{CHANNEL} ORDER BY COALESCE(pending_at, ready_at, closed_at), channel_id");
-        self.rows(&sql, &[], channel).await
+        self.list(&sql, &[], channel).await
     }
 
     /// The channel with this id or user id. If opening it took several attempts, returns the last one.
@@ -225,7 +250,7 @@ impl PgReader {
         // On a connection of its own, so that the search for a primary holds up no other query.
         let primary = Self::of_primary(self.config.clone());
         let durability = primary.rows_typed(Durability::QUERY, &[], Durability::of).await?.pop();
-        self.session.lock().await.take();
+        self.main.current.lock().await.take();
         durability.ok_or_else(|| ReadError::Unavailable("only standbys answer".into()))
     }
 
@@ -265,7 +290,26 @@ impl PgReader {
         params: &[&(dyn ToSql + Sync)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = self.ask(|on| async move { on.session.client.query(sql, params).await }).await?;
+        let rows = self.ask(&self.main, |on| async move { on.session.client.query(sql, params).await }).await?;
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
+    /// Like [`Self::rows`], for a query that may read many rows.
+    pub(super) async fn list<T>(
+        &self,
+        sql: &str,
+        params: &[&(dyn ToSql + Sync)],
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let Ok(Ok(_turn)) = tokio::time::timeout(QUERY.limit, self.list_turns.acquire()).await else {
+            return Err(ReadError::Unavailable("it is busy with other lists: ask for fewer at once".into()));
+        };
+        // A standby may lag, so lists leave it together with the other queries.
+        let uses_standby = self.main.current.lock().await.as_ref().is_some_and(|open| open.is_to_standby());
+        if !uses_standby {
+            self.lists.current.lock().await.take_if(|open| open.is_to_standby());
+        }
+        let rows = self.ask(&self.lists, |on| async move { on.session.client.query(sql, params).await }).await?;
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
@@ -276,7 +320,7 @@ impl PgReader {
         params: &[(&(dyn ToSql + Sync), Type)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = self.ask(|on| async move { on.session.client.query_typed(sql, params).await }).await?;
+        let rows = self.ask(&self.main, |on| async move { on.session.client.query_typed(sql, params).await }).await?;
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
@@ -287,7 +331,8 @@ impl PgReader {
         params: &[&(dyn ToSql + Sync)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let rows = self.ask(|on| async move { on.lookups.query(&on.session.client, sql, params).await }).await?;
+        let rows =
+            self.ask(&self.main, |on| async move { on.lookups.query(&on.session.client, sql, params).await }).await?;
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
@@ -302,7 +347,7 @@ impl PgReader {
             on.check_sequences().await?;
             on.session.client.query(sql, params).await
         };
-        self.ask(write).await?.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+        self.ask(&self.main, write).await?.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
     /// Like [`Self::write`], for a frequent statement, which stays prepared.
@@ -311,7 +356,7 @@ impl PgReader {
         sql: &str,
         params: &[&(dyn ToSql + Sync)],
     ) -> Result<Vec<Row>, ReadError> {
-        self.ask(|on| async move {
+        self.ask(&self.main, |on| async move {
             on.check_sequences().await?;
             on.lookups.query(&on.session.client, sql, params).await
         })
@@ -319,31 +364,31 @@ impl PgReader {
     }
 
     /// Tries once more with a new connection if the query fails.
-    async fn ask<A>(&self, query: impl Fn(Arc<Connection>) -> A) -> Result<Vec<Row>, ReadError>
+    async fn ask<A>(&self, link: &Link, query: impl Fn(Arc<Connection>) -> A) -> Result<Vec<Row>, ReadError>
     where
         A: Future<Output = Result<Vec<Row>, tokio_postgres::Error>>,
     {
         let mut fresh = false;
         loop {
-            let session = self.session(fresh).await?;
+            let session = self.session(link, fresh).await?;
             let rows = query(session.clone());
             match answered(&self.config, QUERY, async { Ok(rows.await.map_err(query_error)) }).await {
                 Ok(Err(ReadError::Unavailable(_))) if !fresh => fresh = true,
                 Ok(done) => return done,
                 Err(late) => {
-                    self.session.lock().await.take_if(|current| Arc::ptr_eq(current, &session));
+                    link.current.lock().await.take_if(|current| Arc::ptr_eq(current, &session));
                     return Err(read_error(late));
                 }
             }
         }
     }
 
-    async fn session(&self, fresh: bool) -> Result<Arc<Connection>, ReadError> {
-        let mut current = self.session.lock().await;
+    async fn session(&self, link: &Link, fresh: bool) -> Result<Arc<Connection>, ReadError> {
+        let mut current = link.current.lock().await;
         match &*current {
             Some(open) if !fresh && !open.session.is_doubtful() => Ok(open.clone()),
             _ => {
-                let (config, purpose) = (self.config.clone(), self.purpose);
+                let (config, purpose) = (self.config.clone(), link.purpose);
                 let connecting = async {
                     let connecting = async move { Session::connect(&config, purpose).await };
                     match &self.runtime {
@@ -376,6 +421,10 @@ pub struct Reach {
 
 /// A little longer than the server's own `statement_timeout`, whose error says more.
 const QUERY: Deadline = Deadline { usual: Duration::from_secs(2), limit: Duration::from_secs(12) };
+
+/// Further lists wait in the replica. There they cost nothing if their caller gives up, whereas each late query opens a
+/// connection to look for a new primary.
+const LISTS_AT_ONCE: usize = 2;
 
 /// Short, so that operators learn quickly that the database is down.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -34,7 +34,7 @@ impl PgReader {
     pub async fn payments_of_lost_owners(&self, label: &str) -> Result<Vec<[u8; 32]>, ReadError> {
         let sql = "SELECT payment_id FROM holdfast.payments
             WHERE direction = 'inbound' AND (label = $1 OR kind = 'offer' AND offer IS NULL) ORDER BY sequence";
-        self.rows(sql, &[&label], |row: &Row| array(row.try_get(0)?)).await
+        self.list(sql, &[&label], |row: &Row| array(row.try_get(0)?)).await
     }
 
     /// Gives the scope those of these addresses and inbound payments that have none, and reports their deposits again.
