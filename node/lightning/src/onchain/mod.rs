@@ -81,11 +81,19 @@ impl Onchain {
         made.await
     }
 
+    /// How many more addresses the node gives out if nobody pays to a recent one.
+    pub fn addresses_left(&self) -> u32 {
+        MAX_UNPAID.saturating_sub(self.wallet.unpaid_in_a_row())
+    }
+
     /// Returns the index of a new receive address once it is durable.
     async fn reveal_address(&self, form: Form, key: Option<Key>) -> Result<u32, Error> {
         // Every replica derives all addresses that were given out, and a restored wallet searches them in order.
-        if self.wallet.unpaid_in_a_row() >= MAX_UNPAID {
-            let why = format!("the last {MAX_UNPAID} addresses were never paid to: reuse one of them (ListAddresses)");
+        if self.addresses_left() == 0 {
+            let why = format!(
+                "the last {MAX_UNPAID} addresses were never paid to: pay a small amount to the newest one yourself \
+                 (ListAddresses), which counts as a deposit of its owner. Never give one address to two customers"
+            );
             return Err(Error::refused("address-gap", why));
         }
         let index = block_in_place(|| {

@@ -11,7 +11,7 @@ use holdfast_proto::node::v1::{
     FindingSeverity::{Note, Outage, Risk},
 };
 
-/// `has_standby`, `balance` and `lost_channels` are absent if they did not arrive in time.
+/// `has_standby`, `balance`, `lost_channels` and `addresses_left` are absent if they did not arrive in time.
 pub(super) struct Facts {
     pub has_standby: Option<bool>,
     pub database_behind: Option<String>,
@@ -36,6 +36,8 @@ pub(super) struct Facts {
     pub drained: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub gossip_age: Option<Duration>,
+    /// How many more addresses the node gives out if nobody pays to a recent one.
+    pub addresses_left: Option<u32>,
     pub quarantine: v1::Quarantine,
     pub waiting_withdrawals: usize,
     pub stranded_withdrawals: Vec<StrandedWithdrawal>,
@@ -121,6 +123,12 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
             ONE_WAY.found("channels", format!("the peer has sent no policy for {}", facts.without_policy.join(", "))),
         );
     }
+    if let Some(left @ ..=FEW_ADDRESSES) = facts.addresses_left {
+        let check = if left == 0 { NO_ADDRESSES } else { ADDRESSES };
+        all.push(
+            check.found("wallet", format!("nobody has paid to its newest addresses, so it gives out only {left} more")),
+        );
+    }
     if facts.waiting_withdrawals > 0 {
         all.push(
             WAITING.found("wallet", format!("waiting for approval, or for a block: {}", facts.waiting_withdrawals)),
@@ -159,6 +167,8 @@ const SILENT: Duration = Duration::from_secs(24 * 3600);
 const STUCK: Duration = Duration::from_secs(5);
 /// As in the alert HoldfastChannelSlotsFull.
 const NEARLY_FULL: f64 = 0.75;
+/// Half of the addresses that may be unpaid in a row.
+const FEW_ADDRESSES: u32 = 5_000;
 
 const COMMIT: Check = Check {
     name: "postgres-commit",
@@ -255,6 +265,17 @@ const WAITING: Check = Check {
     risk: "they leave by themselves, so a repetition with a new idempotency key pays twice",
     remedy: "see `holdfast wallet withdrawals --open`",
 };
+const ADDRESSES: Check = Check {
+    name: "addresses-unpaid",
+    severity: Risk,
+    risk: "new customers get no deposit address",
+    remedy: "take an address for yourself with `holdfast address`, and pay a small amount to it: docs/reference/wallet.md",
+};
+const NO_ADDRESSES: Check = Check {
+    remedy: "pay a small amount to the first of `holdfast wallet addresses`, which counts as a deposit of its owner: \
+        docs/reference/wallet.md",
+    ..ADDRESSES
+};
 const STANDBY: Check = Check {
     name: "replica-single",
     severity: Risk,
@@ -333,6 +354,8 @@ mod tests {
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
             (|it| it.holding_rate = vec!["ab".into()], "channels-rate-held"),
             (|it| it.drained = vec!["ab".into()], "channels-funder-drained"),
+            (|it| it.addresses_left = Some(5_000), "addresses-unpaid"),
+            (|it| it.addresses_left = Some(0), "addresses-unpaid"),
             (|it| it.waiting_withdrawals = 1, "withdrawals-waiting"),
             (|it| it.stranded_withdrawals = vec![stranded()], "withdrawals-lost"),
             (|it| it.without_policy = vec!["ab".into()], "channels-one-way"),
@@ -367,6 +390,7 @@ mod tests {
                 drained: vec![],
                 slots: vec![],
                 gossip_age: Some(SILENT),
+                addresses_left: Some(5_001),
                 quarantine: Default::default(),
                 waiting_withdrawals: 0,
                 stranded_withdrawals: vec![],

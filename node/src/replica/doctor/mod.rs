@@ -328,6 +328,7 @@ impl Replica {
                 node.channels.with_drained_funder(),
                 node.slot_usage(),
                 has_gossip.then(|| node.gossip_age()).flatten(),
+                Some(node.onchain.addresses_left()),
             )
         };
         let (money, has_standby) =
@@ -344,6 +345,7 @@ impl Replica {
             drained,
             slots,
             gossip_age,
+            addresses_left,
         ) = money.ok().and_then(Result::ok).unwrap_or_default();
         Some(leader::Facts {
             has_standby,
@@ -362,6 +364,7 @@ impl Replica {
             drained,
             slots,
             gossip_age,
+            addresses_left,
             quarantine,
             waiting_withdrawals,
             stranded_withdrawals,
