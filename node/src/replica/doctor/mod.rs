@@ -15,6 +15,7 @@ mod loss;
 mod pace;
 mod postgres;
 mod rehearsals;
+mod reminders;
 mod signers;
 mod threads;
 
@@ -44,6 +45,7 @@ pub(super) use self::{clients::GatewayCertificates, groups::GatewaySettings, gro
 use self::{
     clients::Screening,
     rehearsals::{Attempt, Problem},
+    reminders::Reminders,
 };
 use super::{Replica, Role, members};
 
@@ -86,9 +88,13 @@ impl Replica {
     /// Runs on leaders and standbys until aborted.
     pub(super) async fn keep_examining(self: Arc<Self>) {
         sleep(FIRST).await;
+        let mut reminders = Reminders::default();
         loop {
             let before = self.symptoms();
-            self.examine().await;
+            let findings = self.examine().await.findings;
+            for v1::Finding { check, subject, finding, risk, remedy, .. } in reminders.due(&findings, Instant::now()) {
+                tracing::warn!("the doctor finds [{check}] {subject}: {finding}; risk: {risk}; remedy: {remedy}");
+            }
             pace::until_due(before, || (self.symptoms(), self.shows_outage())).await;
         }
     }
