@@ -160,6 +160,24 @@ impl<'a> Authority<'a> {
         })
     }
 
+    /// Names the day on which the first of the machines' certificates expires. Nothing renews them by itself.
+    pub fn expiry_note(&self) -> Result<Option<String>, Failure> {
+        let mut ends = Vec::new();
+        for (role, name) in self.description.identities() {
+            let file = self.folder.join(format!("issued/{role}-{name}.pem"));
+            if file.exists() {
+                ends.push(pki::show(&file).map_err(failure)?.not_after);
+            }
+        }
+        Ok(ends.into_iter().min().map(|end| {
+            format!(
+                "the first certificate expires on {}, which can stop the node: in the 90 days before, run init again, \
+                 and install every folder",
+                OffsetDateTime::from(end).date()
+            )
+        }))
+    }
+
     /// The machines' `ca.pem`. A program refuses one that has an expired authority.
     pub fn trusted(&self) -> Result<String, Failure> {
         let mut all = String::new();

@@ -154,6 +154,7 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
+        notes.extend(authority.expiry_note()?);
         if let Some(host) = description.signers.first() {
             notes.extend(
                 worst_day::notes(&description.signer_settings(host, None, None))

@@ -527,6 +527,24 @@ fn the_databases_authority_takes_the_same_three_steps() {
 }
 
 #[test]
+fn init_names_the_day_on_which_the_first_certificate_expires() {
+    let folder = tempfile::tempdir().unwrap();
+    let authority = folder.path().join("out/authority");
+    let issued = authority.join("issued");
+    let signer = issued.join("signer-localhost.pem");
+    init(&folder, ONE_MACHINE).unwrap();
+    // This one is older than the others, but not yet due for renewal.
+    for file in ["signer-localhost.pem", "signer-localhost.key", "ca.pem"] {
+        fs::remove_file(issued.join(file)).unwrap();
+    }
+    let (role, lifetime) = (holdfast_proto::identity::Role::Signer, std::time::Duration::from_secs(100 * 86_400));
+    pki::issue_for_hosts(&authority, role, "localhost", &[], &issued, lifetime).unwrap();
+    let day = time::OffsetDateTime::from(pki::show(&signer).unwrap().not_after).date();
+    let notes = init(&folder, ONE_MACHINE).unwrap().json["notes"].to_string();
+    assert!(notes.contains(&format!("the first certificate expires on {day}")), "{notes}");
+}
+
+#[test]
 fn an_expired_authority_is_named_costs_no_file_and_is_replaced_in_one_step() {
     let folder = tempfile::tempdir().unwrap();
     init(&folder, ONE_MACHINE).unwrap();
