@@ -36,6 +36,7 @@ mod stakes;
 mod sweeps;
 mod trips;
 mod unfunded;
+mod withdrawal_states;
 mod withdrawals;
 
 use std::{

@@ -13,7 +13,7 @@ use holdfast_proto::{
 use super::World;
 use crate::{commits::Order, plan, signer::Heard};
 
-const AMOUNT_SAT: u64 = 1_000_000;
+pub(super) const AMOUNT_SAT: u64 = 1_000_000;
 
 /// The primary of Postgres dies right after the signature, so the signers hear of no later commit.
 #[test]
@@ -154,7 +154,7 @@ fn p7_a_withdrawal_that_the_database_has_as_pending_holds_no_leader() {
 }
 
 impl World {
-    fn with_ordered_withdrawal() -> Self {
+    pub(super) fn with_ordered_withdrawal() -> Self {
         let world = Self::new(plan(2, Order::Right));
         let script_pubkey = payee().script_pubkey().into_bytes();
         world.ours.keys.order(What::Payout(Payout { script_pubkey, amount_sat: AMOUNT_SAT }));
@@ -162,7 +162,7 @@ impl World {
     }
 
     /// Calls today's leader, always under the same key.
-    fn withdrawal(&self) -> impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + use<> {
+    pub(super) fn withdrawal(&self) -> impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + use<> {
         let node = self.ours.node.clone();
         async move { node.onchain.send(request()).await }
     }
@@ -177,7 +177,7 @@ impl World {
     }
 }
 
-fn request() -> v1::SendCoinsRequest {
+pub(super) fn request() -> v1::SendCoinsRequest {
     v1::SendCoinsRequest {
         address: payee().to_string(),
         amount_sat: Some(AMOUNT_SAT.cast_signed()),
@@ -187,11 +187,11 @@ fn request() -> v1::SendCoinsRequest {
     }
 }
 
-fn payee() -> Address {
+pub(super) fn payee() -> Address {
     Address::p2wsh(Script::new(), Network::Regtest)
 }
 
-fn transaction(sent: &v1::SendCoinsResponse) -> Transaction {
+pub(super) fn transaction(sent: &v1::SendCoinsResponse) -> Transaction {
     deserialize_hex(&sent.transaction).unwrap()
 }
 
