@@ -304,10 +304,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        // After an earlier restore, `unless_lost` would answer even while the node is held for another.
-        self.spent(self.0.admit().await)?;
-        let send = self.recorded(Suspect::request(&request), self.0.onchain.send(request.clone()));
-        self.spent(self.0.onchain.unless_lost(&request, Box::pin(send)).await)
+        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await)
     }
 
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
-use holdfast_lightning::calls::waiting::Withdrawal;
+use holdfast_lightning::onchain::withdrawals::record::Withdrawal;
 use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
 use holdfast_proto::{
     error::Error,

@@ -25,7 +25,9 @@ async fn a_replica_without_roles_uses_the_stored_ones_and_the_doctor_names_machi
     front.start().await?;
     let _gateways = [
         scene.start_gateway("gateway-1", "").await?,
-        scene.start_gateway("gateway-2", "api = { certificate = 'b/cert', key = 'b/key', token_key = 'b/token' }").await?,
+        scene
+            .start_gateway("gateway-2", "api = { certificate = 'b/cert', key = 'b/key', token_key = 'b/token' }")
+            .await?,
     ];
     let differing = [
         ("replica-differs", " in wallet.deposit_confirmations"),
@@ -50,7 +52,8 @@ async fn a_copy_of_a_replica_leads_while_its_original_is_down_and_then_hands_ove
     let (original, copy) = (scene.leader().await?.0, scene.standby().await?);
     copy.kill()?;
     let (certificate, key) = (&original.identity().certificate, &original.identity().key);
-    let keys = format!("tls = {{ certificate = {certificate:?}, key = {key:?} }}\napi.advertise = '{}'", original.api());
+    let keys =
+        format!("tls = {{ certificate = {certificate:?}, key = {key:?} }}\napi.advertise = '{}'", original.api());
     add_to_configuration(copy.configuration(), &keys)?;
     copy.start().await?;
     let mut addresses = [original.api(), copy.api()];

@@ -5,12 +5,12 @@
 
 pub mod backlog;
 pub mod idempotency;
+pub mod key_use;
 pub mod limits;
 pub mod mempool;
 pub mod outcomes;
 pub mod parse;
 pub mod pending;
-pub mod waiting;
 
 use std::{
     collections::BTreeSet,
@@ -35,8 +35,7 @@ use tokio::{
 
 use self::{
     idempotency::{Asked, Key, Turns},
-    pending::PendingSend,
-    waiting::Withdrawal,
+    key_use::KeyUse,
 };
 use crate::commit::{kv::BufferedKv, queue::CommitQueue};
 
@@ -204,50 +203,32 @@ impl Calls {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
-        let kv = self.kv.clone();
-        let unless_taken = move |asked: Asked| async move {
-            if let Asked::Now(Some(key)) = &asked
-                && Withdrawal::get(&kv, &key.key)?.is_some()
-            {
-                return Err(Error::misuse("idempotency_key", "was used for another request"));
-            }
-            work(asked).await
-        };
-        self.withdraw_once(key, unless_taken).await
-    }
-
-    /// Like [`Self::once`], but `work` must check whether a withdrawal has waited under the key.
-    pub(crate) async fn withdraw_once<T, F>(
-        &self,
-        key: Option<Key>,
-        work: impl FnOnce(Asked) -> F + Send + 'static,
-    ) -> Result<T, Error>
-    where
-        T: Send + 'static,
-        F: Future<Output = Result<T, Error>> + Send + 'static,
-    {
-        let reader = self.reader.clone();
-        let kv = self.kv.clone();
+        let (kv, reader) = (self.kv.clone(), self.reader.clone());
         let turn = key.as_ref().map(|key| key.key.clone());
         let whole = async move {
-            let asked = match key {
-                Some(key) => {
-                    // In this order, because the record is deleted once its key is committed.
-                    let pending = PendingSend::get(&kv, &key.key)?;
-                    match (reader.payment_key(&key.key).await?, pending) {
-                        (Some(known), _) if key.matches(known.request) => Asked::Before(known.payment_id),
-                        (None, None) => Asked::Now(Some(key)),
-                        (None, Some(it)) if it.details.key.as_ref().is_some_and(|own| key.matches(own.request)) => {
-                            return Err(it.error());
-                        }
-                        _ => return Err(Error::misuse("idempotency_key", "was used for another request")),
-                    }
-                }
-                None => Asked::Now(None),
+            let Some(key) = key else { return work(Asked::Now(None)).await };
+            let asked = match KeyUse::read(&kv, &*reader, &key.key).await? {
+                KeyUse::Free => Asked::Now(Some(key)),
+                KeyUse::Done(row) if key.matches(row.request) => Asked::Before(row.payment_id),
+                KeyUse::Pending(pending) if pending.serves(&key) => return Err(pending.error()),
+                KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Waited => return Err(key_use::taken()),
             };
             work(asked).await
         };
         self.turns.see_through(turn.as_deref(), whole).await
+    }
+
+    /// Like [`Self::once`], but `work` must find out itself whether the key was used.
+    pub(crate) async fn holding_key<T: Send + 'static>(
+        &self,
+        key: Option<&Key>,
+        work: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Result<T, Error> {
+        self.turns.see_through(key.map(|key| key.key.as_str()), work).await
+    }
+
+    pub(crate) async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
+        KeyUse::read(&self.kv, &*self.reader, key).await
     }
 }
 

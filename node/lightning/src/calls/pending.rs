@@ -4,8 +4,8 @@ use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid};
 use holdfast_proto::error::Error;
 use serde::{Deserialize, Serialize};
 
-use super::idempotency::{Key, fingerprint};
-use crate::commit::{kv::BufferedKv, queue::CommitLock};
+use super::{idempotency::Key, key_use::record_name};
+use crate::commit::{kv::BufferedKv, queue::CommitLock, stored};
 
 const NAMESPACE: &str = "pending-sends";
 
@@ -49,16 +49,16 @@ pub struct WithdrawalDetails {
 
 impl PendingSend {
     pub fn exists(kv: &BufferedKv, key: &str) -> bool {
-        kv.get(NAMESPACE, &name(key)).is_some()
+        kv.get(NAMESPACE, &record_name(key)).is_some()
     }
 
     pub fn get(kv: &BufferedKv, key: &str) -> Result<Option<Self>, Error> {
-        Self::read(kv, &name(key)).transpose()
+        Ok(stored::read(kv, NAMESPACE, &record_name(key), stored::json)?)
     }
 
     /// Leaves out damaged records, so that they stop no other withdrawal. Requests under their keys report them.
     pub fn all(kv: &BufferedKv) -> Vec<Self> {
-        kv.names(NAMESPACE).iter().filter_map(|name| Self::read(kv, name)?.ok()).collect()
+        kv.names(NAMESPACE).iter().filter_map(|name| stored::read(kv, NAMESPACE, name, stored::json).ok()?).collect()
     }
 
     pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
@@ -79,6 +79,11 @@ impl PendingSend {
         self.details.key.as_ref().map_or("", |key| &key.key)
     }
 
+    /// Whether the transaction is for the request that this key belongs to.
+    pub fn serves(&self, key: &Key) -> bool {
+        self.details.key.as_ref().is_some_and(|own| key.matches(own.request))
+    }
+
     /// Tells a caller that the outcome is open, so they must not refund.
     pub fn error(&self) -> Error {
         let remedy = match self.details.key {
@@ -89,15 +94,6 @@ impl PendingSend {
     }
 
     fn name(&self) -> String {
-        self.details.key.as_ref().map_or_else(|| self.tx.compute_txid().to_string(), |key| name(&key.key))
+        self.details.key.as_ref().map_or_else(|| self.tx.compute_txid().to_string(), |key| record_name(&key.key))
     }
-
-    fn read(kv: &BufferedKv, name: &str) -> Option<Result<Self, Error>> {
-        let damaged = |error| Error::Internal(format!("the record {NAMESPACE}/{name} is damaged: {error}"));
-        Some(serde_json::from_slice(&kv.get(NAMESPACE, name)?).map_err(damaged))
-    }
-}
-
-fn name(key: &str) -> String {
-    hex::encode(fingerprint(&[key.as_bytes()]))
 }

@@ -8,27 +8,21 @@ use std::{
 use holdfast_proto::{error::Error, node::v1};
 
 use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
-use crate::calls::{pending::PendingSend, waiting::Withdrawal};
+use crate::calls::{key_use::KeyUse, pending::PendingSend};
 
 impl Gateways {
-    /// Runs `send` if the call is admitted or repeated, even if the caller goes away. Its argument says whether it
-    /// may begin a withdrawal: a repetition is not admitted, and a refused payment can free its key meanwhile.
-    pub async fn withdraw<F: Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + 'static>(
+    /// Runs `send` even if the caller goes away, and books its outcome. Before it begins a withdrawal, `send` must call
+    /// [`Self::admit_withdrawal`].
+    pub async fn withdraw(
         self: &Arc<Self>,
-        call: Submission,
-        send: impl FnOnce(bool) -> F + Send + 'static,
+        call: Arc<Submission>,
+        send: impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + 'static,
     ) -> Result<v1::SendCoinsResponse, Error> {
         let (this, key) = (self.clone(), call.key.clone());
         let whole = async move {
             let unlisted = Arc::new(());
             this.withdrawing().push(Arc::downgrade(&unlisted));
-            let (is_new, name) = (this.release_unused(call.token(), &call.key).await?, reservation(&call.key));
-            this.make_room(&call).await?;
-            let admitted = if is_new { this.admit(&call, None, &name) } else { Ok(()) };
-            let sent = match admitted {
-                Ok(()) => send(is_new).await,
-                Err(refusal) => Err(refusal),
-            };
+            let sent = send.await;
             match &sent {
                 Ok(sent) if sent.waiting.is_some() => {}
                 Ok(sent) => this.charge_withdrawal(call.token(), &call.key, sent.amount_sat + sent.fee_sat),
@@ -43,6 +37,14 @@ impl Gateways {
             sent
         };
         self.withdrawal_keys.see_through(Some(&key), whole).await
+    }
+
+    /// Reserves the cost of a withdrawal whose key is unused, unless its token or a denial forbids it.
+    pub async fn admit_withdrawal(&self, call: &Submission) -> Result<(), Error> {
+        // An earlier leader may have left a reservation.
+        self.charge_withdrawal(call.token(), &call.key, 0);
+        self.make_room(call).await?;
+        self.admit(call, None, &reservation(&call.key))
     }
 
     /// Replaces a withdrawal's reservation by its cost. Requests no commit.
@@ -87,20 +89,12 @@ impl Gateways {
         }
     }
 
-    /// Releases the key's reservation if it is unused, and returns whether that is so. Needs the key's turn.
-    async fn release_unused(&self, token: Option<&str>, key: &str) -> Result<bool, Error> {
-        let is_unused = self.is_unused(key).await?;
-        if is_unused {
-            self.charge(token, &reservation(key), 0);
+    /// Releases the key's reservation unless something has waited, is pending or was sent under it. Needs the key's turn.
+    async fn release_unused(&self, token: Option<&str>, key: &str) -> Result<(), Error> {
+        if matches!(self.calls.use_of(key).await?, KeyUse::Free) {
+            self.charge_withdrawal(token, key, 0);
         }
-        Ok(is_unused)
-    }
-
-    /// Whether nothing has waited, is pending or was sent under this key.
-    async fn is_unused(&self, key: &str) -> Result<bool, Error> {
-        Ok(!PendingSend::exists(&self.kv, key)
-            && Withdrawal::get(&self.kv, key)?.is_none()
-            && self.calls.reader().payment_key(key).await?.is_none())
+        Ok(())
     }
 }
 

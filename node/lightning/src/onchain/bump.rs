@@ -13,9 +13,9 @@ use tokio::task::block_in_place;
 use super::{
     Onchain,
     errors::wallet_error,
-    fate::versions,
     labels::{self, Kind},
     publish::ReservedCoins,
+    withdrawals::fate::versions,
 };
 use crate::calls::{
     idempotency::{Asked, Key},

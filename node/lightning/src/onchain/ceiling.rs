@@ -7,12 +7,8 @@ use holdfast_proto::error::Error;
 use holdfast_wallet::{Pays, Spend, WalletError};
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Onchain, errors::wallet_error, publish::ReservedCoins};
-use crate::{
-    calls::{pending::SendDetails, waiting::Withdrawal},
-    commit::queue::CommitLock,
-    gateways::is_denial,
-};
+use super::{Onchain, errors::wallet_error, publish::ReservedCoins, withdrawals::record::Withdrawal};
+use crate::{calls::pending::SendDetails, commit::queue::CommitLock, gateways::is_denial};
 
 /// How often to look for a new block.
 const LOOK: Duration = Duration::from_secs(1);

@@ -13,8 +13,8 @@ use tokio::{task::block_in_place, time::sleep};
 use super::{
     Onchain,
     errors::{internal, wallet_error},
-    fate::Versions,
     publish::ReservedCoins,
+    withdrawals::fate::Versions,
 };
 use crate::{
     calls::{

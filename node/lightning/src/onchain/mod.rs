@@ -3,26 +3,18 @@
 //!
 //! Uses `commit`, `calls`, `gateways`, the chain and the wallet, and `channels` for the reserve that closes need.
 
-mod approval;
-mod batch;
 mod bump;
 mod ceiling;
 mod consolidate;
 mod deposits;
 mod divide;
 mod errors;
-pub(crate) mod fate;
 pub mod labels;
-mod lost;
-mod origins;
 mod publish;
 mod quote;
 mod rescan;
-mod send;
-pub mod stranded;
 mod transactions;
-pub mod unknown;
-mod withdrawals;
+pub mod withdrawals;
 
 use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
@@ -36,7 +28,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
-use self::{errors::wallet_error, labels::Kind, unknown::MempoolSearch};
+use self::{errors::wallet_error, labels::Kind, withdrawals::unknown::MempoolSearch};
 use super::{
     calls::{
         Calls,

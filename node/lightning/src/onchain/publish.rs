@@ -20,13 +20,12 @@ use tokio::{sync::MutexGuard, task::block_in_place, time::sleep};
 use super::{
     Onchain,
     labels::{self, Kind},
-    origins,
+    withdrawals::{origins, record::Withdrawal},
 };
 use crate::{
     calls::{
         mempool::Mempool,
         pending::{PendingSend, SendDetails},
-        waiting::Withdrawal,
     },
     commit::queue::CommitLock,
     restore::GUARD_BEHIND,

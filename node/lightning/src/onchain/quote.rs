@@ -8,7 +8,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Pays, Spend};
 use tokio::task::block_in_place;
 
-use super::{Onchain, errors::wallet_error, send::coins};
+use super::{Onchain, errors::wallet_error, withdrawals::request::coins};
 use crate::calls::{limits, parse};
 
 impl Onchain {

@@ -13,10 +13,10 @@ use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{LightningNode, listen::peer_of_unspent};
 use crate::{
-    calls::waiting::Withdrawal,
     commit::queue::CommitLock,
     gateways::{Spending, Subject},
     onchain::labels::{self, Kind, skip_lost_addresses},
+    onchain::withdrawals::record::Withdrawal,
     payments::sending::notes::Notes,
     restore::{OWNER_LOST, Restore},
 };

@@ -56,13 +56,8 @@ impl LightningNode {
                 answer = self.payments.sending.send_to_route(call, submission).await?;
             }
             Call::SendCoins(call) => {
-                let asked = call.clone();
-                let (submission, onchain) = (Submission::parse(&request, &call.idempotency_key)?, self.onchain.clone());
-                let token = submission.token().map(str::to_owned);
-                let send = move |may_begin| async move { onchain.send_or_repeat(call, token, may_begin).await };
-                // Each layer copies the future that it wraps, and so a debug build would overflow its stack.
-                let withdraw = Box::pin(self.gateways.withdraw(submission, send));
-                answer.withdrawal = Some(self.onchain.unless_lost(&asked, withdraw).await?);
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.withdrawal = Some(self.onchain.submit(call, submission).await?);
             }
         }
         Ok(answer)

@@ -38,7 +38,7 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     metrics::NodeMetrics,
-    onchain::{Onchain, fate::is_replaced},
+    onchain::{Onchain, withdrawals::fate::is_replaced},
     payments::{
         Payments,
         forwarding::{forwards::Forwards, screening::Screening},

@@ -14,7 +14,7 @@ use crate::{
         payment_router::PaymentRouter,
     },
     ldk::{Graph, MessageRouter, NoFilter, Router, Sweeper},
-    onchain::{labels, unknown},
+    onchain::{labels, withdrawals::unknown},
     payments::{offer_gate::KnownOffers, receiving::holds::Holds},
     restore::Restore,
     sweeps::Sweeps,

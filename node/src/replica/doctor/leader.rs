@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use holdfast_doctor::Check;
 use holdfast_lightning::{
-    onchain::stranded::StrandedWithdrawal, payments::forwarding::slots::SlotUsage, quarantine::Suspect,
+    onchain::withdrawals::stranded::StrandedWithdrawal, payments::forwarding::slots::SlotUsage, quarantine::Suspect,
 };
 use holdfast_proto::node::v1::{
     self, Finding,

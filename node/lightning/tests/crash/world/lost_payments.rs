@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use holdfast_lightning::{
-    calls::waiting::Withdrawal,
+    onchain::withdrawals::record::Withdrawal,
     payments::{expiry::Expiry, sending::job::Job},
 };
 use holdfast_model::PaymentStatus::{Failed, Pending, Succeeded};

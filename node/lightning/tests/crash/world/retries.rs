@@ -3,9 +3,9 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
-use holdfast_lightning::calls::{
-    idempotency::fingerprint,
-    waiting::{WaitingWithdrawal, Withdrawal},
+use holdfast_lightning::{
+    calls::idempotency::fingerprint,
+    onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal},
 };
 use holdfast_model::{
     KeyRow,

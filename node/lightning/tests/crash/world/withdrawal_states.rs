@@ -1,10 +1,12 @@
 //! A repeated withdrawal gets the answer of version 0.7, whatever is stored under its key.
 
 use bitcoin::{Txid, hashes::Hash};
-use holdfast_lightning::calls::{
-    idempotency::{Key, fingerprint},
-    pending::{PendingSend, SendDetails},
-    waiting::{State as Status, Withdrawal, failure_mark},
+use holdfast_lightning::{
+    calls::{
+        idempotency::{Key, fingerprint},
+        pending::{PendingSend, SendDetails},
+    },
+    onchain::withdrawals::record::{Status, Withdrawal, failure_mark},
 };
 use holdfast_model::KeyRow;
 use holdfast_proto::{doubt::MayBeDone, error::Error, node::v1};

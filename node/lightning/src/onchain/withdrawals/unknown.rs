@@ -21,11 +21,11 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::Onchain;
 use crate::{
     calls::{mempool::unavailable, pending::PendingSend},
     channels::fundings,
     commit::kv::BufferedKv,
+    onchain::Onchain,
     restore::Restore,
 };
 

@@ -7,13 +7,16 @@ use std::collections::BTreeSet;
 
 use bitcoin::Txid;
 
-use crate::{calls::pending::SendDetails, commit::kv::BufferedKv};
+use crate::{
+    calls::pending::SendDetails,
+    commit::{kv::BufferedKv, stored},
+};
 
 /// By txid: the transactions that it has replaced, or none if it is the first version of a withdrawal.
 const NAMESPACE: &str = "send-origins";
 
 /// Call it for each transaction that the node has built.
-pub(super) fn record(kv: &BufferedKv, txid: Txid, details: &SendDetails) {
+pub(crate) fn record(kv: &BufferedKv, txid: Txid, details: &SendDetails) {
     let is_first_version = details.withdrawal.as_ref().is_some_and(|withdrawal| !withdrawal.has_rival);
     if is_first_version || !details.replaces.is_empty() {
         // Cannot fail: it is a list of texts.
@@ -30,7 +33,7 @@ pub(super) fn are_unrelated(kv: &BufferedKv, one: Txid, other: Txid) -> bool {
 fn first_versions(kv: &BufferedKv, txid: Txid) -> Option<BTreeSet<Txid>> {
     let (mut firsts, mut open) = (BTreeSet::new(), vec![txid]);
     while let Some(txid) = open.pop() {
-        let originals: Vec<Txid> = serde_json::from_slice(&kv.get(NAMESPACE, &txid.to_string())?).ok()?;
+        let originals: Vec<Txid> = stored::read_or_skip(kv, NAMESPACE, &txid.to_string(), stored::json)?;
         if originals.is_empty() {
             firsts.insert(txid);
         }

@@ -6,7 +6,12 @@
 use bitcoin::OutPoint;
 use serde::{Deserialize, Serialize};
 
-use crate::{calls::idempotency::fingerprint, commit::kv::BufferedKv};
+use crate::{
+    calls::key_use::record_name,
+    clock::unix_now,
+    commit::{kv::BufferedKv, stored},
+    onchain::Onchain,
+};
 
 const NAMESPACE: &str = "stranded-withdrawals";
 /// How long the doctor names a withdrawal after its last repeat.
@@ -21,31 +26,42 @@ pub struct StrandedWithdrawal {
     pub asked_s: u64,
 }
 
-impl StrandedWithdrawal {
-    pub(super) fn put(&self, kv: &BufferedKv) {
-        // Cannot fail: it has only texts and a number.
-        kv.stage(NAMESPACE, &name(&self.key), serde_json::to_vec(self).expect("it is valid JSON"));
+impl Onchain {
+    /// The lost withdrawals whose repeats the node can neither answer nor send.
+    pub fn stranded_withdrawals(&self) -> Vec<StrandedWithdrawal> {
+        StrandedWithdrawal::prune(&self.kv, unix_now())
     }
 
-    pub(super) fn delete(kv: &BufferedKv, key: &str) {
-        kv.stage_delete(NAMESPACE, &name(key));
+    /// Call it after each request. `tied` is the coin of its order, if it has got no transaction.
+    pub(super) fn note_stranded(&self, key: &str, tied: Option<OutPoint>) {
+        match tied.filter(|coin| !self.wallet.knows(coin.txid)) {
+            Some(coin) => StrandedWithdrawal { key: key.to_owned(), coin, asked_s: unix_now() }.put(&self.kv),
+            None => StrandedWithdrawal::delete(&self.kv, key),
+        }
+    }
+}
+
+impl StrandedWithdrawal {
+    fn put(&self, kv: &BufferedKv) {
+        // Cannot fail: it has only texts and a number.
+        kv.stage(NAMESPACE, &record_name(&self.key), serde_json::to_vec(self).expect("it is valid JSON"));
+    }
+
+    fn delete(kv: &BufferedKv, key: &str) {
+        kv.stage_delete(NAMESPACE, &record_name(key));
     }
 
     /// Returns those that a client still repeats, and deletes the other records. No answer depends on them.
-    pub(super) fn prune(kv: &BufferedKv, now_s: u64) -> Vec<Self> {
+    fn prune(kv: &BufferedKv, now_s: u64) -> Vec<Self> {
         let mut recent = Vec::new();
         for name in kv.names(NAMESPACE) {
-            match kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Self>(&bytes).ok()) {
+            match stored::read_or_skip(kv, NAMESPACE, &name, stored::json::<Self>) {
                 Some(it) if now_s.saturating_sub(it.asked_s) < NAMED_S => recent.push(it),
                 _ => kv.stage_delete(NAMESPACE, &name),
             }
         }
         recent
     }
-}
-
-fn name(key: &str) -> String {
-    hex::encode(fingerprint(&[key.as_bytes()]))
 }
 
 #[cfg(test)]

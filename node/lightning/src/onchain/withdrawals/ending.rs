@@ -15,14 +15,16 @@ use std::{sync::Arc, time::Duration};
 use holdfast_proto::{error::Error, node::v1};
 use tokio::{task::block_in_place, time::sleep};
 
-use super::{Onchain, approval::order, batch::show_all};
+use super::{
+    batch::show_all,
+    record::{Status, WaitingWithdrawal, Withdrawal},
+    request::order,
+};
 use crate::{
-    calls::{
-        pending::PendingSend,
-        waiting::{State, WaitingWithdrawal, Withdrawal},
-    },
+    calls::pending::PendingSend,
     clock::unix_now,
     commit::queue::CommitLock,
+    onchain::Onchain,
     restore::{MAY_BE_LOST, may_be_done},
 };
 
@@ -50,8 +52,8 @@ impl Onchain {
         let found = Withdrawal::get(&self.kv, key)?;
         self.calls.committed().await?;
         match found {
-            Some(it) if it.state == State::Failed => Ok(it.into()),
-            Some(it) if it.state == State::Unknown => Err(it.error()),
+            Some(it) if it.state == Status::Failed => Ok(it.into()),
+            Some(it) if it.state == Status::Unknown => Err(it.error()),
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             // Only the key of a failed withdrawal has its request as its result.
             None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
@@ -88,9 +90,9 @@ impl Onchain {
                     locked,
                     &if used_for.as_ref() == Some(&it.request) {
                         let reason = "an earlier release has sent it: repeat the request to see its transaction".into();
-                        Withdrawal { state: State::Unknown, rule: String::new(), reason, ..it }
+                        Withdrawal { state: Status::Unknown, rule: String::new(), reason, ..it }
                     } else {
-                        Withdrawal { state: State::Failed, ..it }
+                        Withdrawal { state: Status::Failed, ..it }
                     },
                 );
                 Ok(())
@@ -121,7 +123,7 @@ impl Onchain {
     /// Deletes the old records whose key answers a repeated request without them.
     pub async fn prune_withdrawals(&self) -> Result<(), Error> {
         for it in block_in_place(|| Withdrawal::all(&self.kv))? {
-            if matches!(it.state, State::Sent | State::Failed)
+            if matches!(it.state, Status::Sent | Status::Failed)
                 && it.created_ms / 1000 + KEPT_S < unix_now()
                 && self.calls.reader().payment_key(&it.key).await?.is_some()
             {
@@ -136,13 +138,13 @@ impl Onchain {
     pub(crate) fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>, was_old_image: bool) {
         let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
         for it in open.into_iter().filter(|it| it.may_be_sent() || was_old_image) {
-            let unknown = Withdrawal { state: State::Unknown, rule: String::new(), reason: reason.into(), ..it };
+            let unknown = Withdrawal { state: Status::Unknown, rule: String::new(), reason: reason.into(), ..it };
             self.store_withdrawal(locked, &unknown);
         }
     }
 
     /// Ends the wait of the withdrawal under this key, if there is one.
-    pub(super) fn mark_sent(
+    pub(crate) fn mark_sent(
         &self,
         locked: &CommitLock<'_>,
         key: &str,
@@ -153,7 +155,7 @@ impl Onchain {
         let Some(it) = Withdrawal::get(&self.kv, key)?.filter(Withdrawal::may_be_sent) else { return Ok(()) };
         self.store_withdrawal(
             locked,
-            &Withdrawal { state: State::Sent, reason: String::new(), txid, amount_sat, fee_sat, ..it },
+            &Withdrawal { state: Status::Sent, reason: String::new(), txid, amount_sat, fee_sat, ..it },
         );
         Ok(())
     }
@@ -179,10 +181,10 @@ impl Onchain {
             return;
         }
         tracing::info!(key = ?it.key, state = ?it.state, reason = it.reason, "a withdrawal has ended its wait");
-        if it.state != State::Failed {
+        if it.state != Status::Failed {
             WaitingWithdrawal::delete(locked, &self.kv, &it.key);
         }
-        let cost_sat = if it.state == State::Failed { 0 } else { it.amount_sat + it.fee_sat };
+        let cost_sat = if it.state == Status::Failed { 0 } else { it.amount_sat + it.fee_sat };
         self.gateways.charge_withdrawal(it.token.as_deref(), &it.key, cost_sat);
         // An older copy of the database would send it.
         self.channels.restore.changed();

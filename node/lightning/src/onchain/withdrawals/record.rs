@@ -9,14 +9,15 @@ use holdfast_proto::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::idempotency::fingerprint;
 use crate::{
-    commit::{kv::BufferedKv, queue::CommitLock},
+    calls::{
+        idempotency::fingerprint,
+        key_use::{WITHDRAWALS, record_name},
+    },
+    commit::{kv::BufferedKv, queue::CommitLock, stored},
     restore::may_be_done,
 };
 
-/// A trigger in the database turns each new state into an event.
-const WITHDRAWALS: &str = "withdrawals";
 const NAMESPACE: &str = "waiting-withdrawals";
 /// The number of deleted records, so that no sequence number is used twice.
 const PRUNED: (&str, &str) = ("pruned", "withdrawals");
@@ -34,7 +35,7 @@ pub struct Withdrawal {
     pub payee_count: i32,
     pub amount_sat: i64,
     pub label: String,
-    pub state: State,
+    pub state: Status,
     pub rule: String,
     pub reason: String,
     pub txid: String,
@@ -43,7 +44,7 @@ pub struct Withdrawal {
 
 impl Withdrawal {
     pub fn get(kv: &BufferedKv, key: &str) -> Result<Option<Self>, Error> {
-        Self::read(kv, &name(key)).transpose()
+        Self::read(kv, &record_name(key)).transpose()
     }
 
     pub fn all(kv: &BufferedKv) -> Result<Vec<Self>, Error> {
@@ -70,8 +71,8 @@ impl Withdrawal {
 
     /// Deletes the record, unless it is unfinished.
     pub fn prune(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
-        if kv.get(NAMESPACE, &name(&self.key)).is_none() {
-            kv.delete(WITHDRAWALS, &name(&self.key));
+        if kv.get(NAMESPACE, &record_name(&self.key)).is_none() {
+            kv.delete(WITHDRAWALS, &record_name(&self.key));
             kv.put(PRUNED.0, PRUNED.1, (pruned(kv) + 1).to_string().into_bytes());
         }
     }
@@ -83,7 +84,7 @@ impl Withdrawal {
     }
 
     pub fn is_open(&self) -> bool {
-        matches!(self.state, State::Waiting | State::Approved)
+        matches!(self.state, Status::Waiting | Status::Approved)
     }
 
     pub fn may_be_sent(&self) -> bool {
@@ -104,24 +105,23 @@ impl Withdrawal {
     /// For a caller who gets no transaction. Only a failure is an error on which they may refund.
     pub fn error(&self) -> Error {
         match self.state {
-            State::Failed => Error::refused(&self.rule, &self.reason),
-            State::Unknown if self.rule.is_empty() => may_be_done(&self.reason),
-            State::Unknown => MayBeDone::new(&self.rule, &self.reason).into(),
+            Status::Failed => Error::refused(&self.rule, &self.reason),
+            Status::Unknown if self.rule.is_empty() => may_be_done(&self.reason),
+            Status::Unknown => MayBeDone::new(&self.rule, &self.reason).into(),
             _ => Error::unavailable("a withdrawal waits under this key: repeat the call with send_when_approved"),
         }
     }
 
     pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         // Cannot fail: it has only texts and numbers.
-        let (name, bytes) = (name(&self.key), serde_json::to_vec(self).expect("a withdrawal is valid JSON"));
+        let (name, bytes) = (record_name(&self.key), serde_json::to_vec(self).expect("a withdrawal is valid JSON"));
         if kv.get(WITHDRAWALS, &name).as_ref() != Some(&bytes) {
             kv.put(WITHDRAWALS, &name, bytes);
         }
     }
 
     fn read(kv: &BufferedKv, name: &str) -> Option<Result<Self, Error>> {
-        let damaged = |error| Error::Internal(format!("the record {WITHDRAWALS}/{name} is damaged: {error}"));
-        Some(serde_json::from_slice(&kv.get(WITHDRAWALS, name)?).map_err(damaged))
+        stored::read(kv, WITHDRAWALS, name, stored::json).map_err(Error::from).transpose()
     }
 }
 
@@ -131,11 +131,11 @@ impl From<Withdrawal> for v1::Withdrawal {
             (it.rule, it.reason) = (String::new(), "the withdrawal waits for the signers".into());
         }
         let state = match it.state {
-            State::Waiting => v1::WithdrawalState::Waiting,
-            State::Approved => v1::WithdrawalState::Approved,
-            State::Sent => v1::WithdrawalState::Sent,
-            State::Failed => v1::WithdrawalState::Failed,
-            State::Unknown => v1::WithdrawalState::Unknown,
+            Status::Waiting => v1::WithdrawalState::Waiting,
+            Status::Approved => v1::WithdrawalState::Approved,
+            Status::Sent => v1::WithdrawalState::Sent,
+            Status::Failed => v1::WithdrawalState::Failed,
+            Status::Unknown => v1::WithdrawalState::Unknown,
         };
         Self {
             idempotency_key: it.key,
@@ -155,9 +155,10 @@ impl From<Withdrawal> for v1::Withdrawal {
     }
 }
 
+/// The stage of the wait that clients see in lists and events.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub enum State {
+pub enum Status {
     #[default]
     Waiting,
     Approved,
@@ -177,22 +178,17 @@ pub struct WaitingWithdrawal {
 
 impl WaitingWithdrawal {
     pub fn get(kv: &BufferedKv, key: &str) -> Result<Option<Self>, Error> {
-        Self::read(kv, &name(key)).transpose()
+        Ok(stored::read(kv, NAMESPACE, &record_name(key), Self::decode)?)
     }
 
     pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         let request = self.request.encode_to_vec();
         let bytes = [&self.awaited.to_be_bytes()[..], &self.amount_sat.to_be_bytes()[..], &request[..]].concat();
-        kv.put(NAMESPACE, &name(&self.request.idempotency_key), bytes);
+        kv.put(NAMESPACE, &record_name(&self.request.idempotency_key), bytes);
     }
 
     pub fn delete(_: &CommitLock<'_>, kv: &BufferedKv, key: &str) {
-        kv.delete(NAMESPACE, &name(key));
-    }
-
-    fn read(kv: &BufferedKv, name: &str) -> Option<Result<Self, Error>> {
-        let damaged = || Error::Internal(format!("the record {NAMESPACE}/{name} is damaged"));
-        Some(Self::decode(&kv.get(NAMESPACE, name)?).ok_or_else(damaged))
+        kv.delete(NAMESPACE, &record_name(key));
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -209,9 +205,5 @@ pub fn failure_mark(request: &str) -> [u8; 32] {
 }
 
 fn pruned(kv: &BufferedKv) -> usize {
-    kv.get(PRUNED.0, PRUNED.1).and_then(|bytes| String::from_utf8(bytes).ok()?.parse().ok()).unwrap_or(0)
-}
-
-fn name(key: &str) -> String {
-    hex::encode(fingerprint(&[key.as_bytes()]))
+    stored::read_or_skip(kv, PRUNED.0, PRUNED.1, stored::text).unwrap_or(0)
 }

@@ -8,13 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bitcoin::{Transaction, Txid, hashes::Hash};
+use bitcoin::Transaction;
 use holdfast_proto::{
-    Message,
     error::Error,
     node::{count, signed, v1},
     quorum::{PENDING, is_pending},
-    signer::v1::{Order, Payout, SignedOrder, order::What},
 };
 use tokio::{
     sync::Semaphore,
@@ -23,20 +21,17 @@ use tokio::{
 };
 
 use super::{
-    Onchain,
     batch::{Pending, show_all},
-    send::Payees,
+    record::{Status, WaitingWithdrawal, Withdrawal},
+    request::{Payees, order, ordered},
+    state::{State, decide},
 };
 use crate::{
-    calls::{
-        idempotency::Asked,
-        mempool::CHANGE_UNCONFIRMED,
-        parse,
-        waiting::{State, WaitingWithdrawal, Withdrawal},
-    },
+    calls::{mempool::CHANGE_UNCONFIRMED, parse},
     channels::reserve::RESERVE_UNCONFIRMED,
     clock::unix_now,
     commit::queue::CommitLock,
+    onchain::Onchain,
     restore::{GUARD_BEHIND, Restore},
 };
 
@@ -99,41 +94,24 @@ impl Onchain {
         if let Err(error) = self.must_have_searched().await {
             return self.change_withdrawal(key, |it| it.reason = error.to_string().replace('\0', ""));
         }
-        let ((payees, key), this) = (self.parse_send(&waiting.request)?, self.clone());
-        let step = self.calls.withdraw_once(key, move |asked| async move {
-            let (request, token) = (&waiting.request, token.as_deref());
-            match asked {
-                Asked::Now(key) => {
-                    this.gateways.must_not_be_revoked(token)?;
+        let request = self.parse_send(waiting.request.clone())?;
+        let (key, this) = (request.key.clone(), self.clone());
+        let step = async move {
+            let sent = match decide(this.load_stored(&request).await?) {
+                State::Waiting(_) => {
+                    this.gateways.must_not_be_revoked(token.as_deref())?;
                     this.calls.must_sign()?;
-                    Box::pin(this.send_now(request, payees, key, token, Some(&waiting))).await.map(drop)
+                    Box::pin(this.send_now(&request, token.as_deref(), Some(&waiting))).await?
                 }
-                // A leader of release d57b3a5 has sent it, or it was pending until just now.
-                Asked::Before(txid) => {
-                    let sent = this.sent_before(Txid::from_byte_array(txid), &payees)?;
-                    let mark = |locked: &CommitLock<'_>| {
-                        this.mark_sent(locked, &request.idempotency_key, sent.txid, sent.amount_sat, sent.fee_sat)
-                    };
-                    block_in_place(|| this.calls.queue().with_state(mark))
-                }
-            }
-        });
-        step.await
-    }
-
-    /// The answer to a request that has a record, but no transaction.
-    pub(super) async fn report(
-        &self,
-        request: &v1::SendCoinsRequest,
-        it: Withdrawal,
-    ) -> Result<v1::SendCoinsResponse, Error> {
-        self.publish_failure(&it.key).await?;
-        let it = Withdrawal::get(&self.kv, &it.key)?.unwrap_or(it);
-        self.calls.committed().await?;
-        match it.is_open() && request.send_when_approved {
-            true => Ok(v1::SendCoinsResponse { waiting: Some(it.into()), ..Default::default() }),
-            false => Err(it.error()),
-        }
+                state => this.answer(&request, state).await?,
+            };
+            // The record is still open if a leader of release d57b3a5 has sent it.
+            let mark = |locked: &CommitLock<'_>| {
+                this.mark_sent(locked, &request.message.idempotency_key, sent.txid, sent.amount_sat, sent.fee_sat)
+            };
+            block_in_place(|| this.calls.queue().with_state(mark))
+        };
+        self.calls.holding_key(key.as_ref(), step).await
     }
 
     /// Stores a request whose order waits, unless it has ended meanwhile.
@@ -141,7 +119,7 @@ impl Onchain {
         let request = &waiting.request;
         let mut new = Withdrawal {
             key: request.idempotency_key.clone(),
-            request: self.parse_send(request)?.1.map(|key| hex::encode(key.request)).unwrap_or_default(),
+            request: self.parse_send(request.clone())?.key.map(|key| hex::encode(key.request)).unwrap_or_default(),
             created_ms: unix_now() * 1000,
             token: token.map(str::to_owned),
             address: parse::address_of(&parse::payee("address", &request.address)?, self.network)?.to_string(),
@@ -227,7 +205,7 @@ fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
     // A guard that has lost records may have lost a rejection, so it must not be sent. It may also have lost a signature.
     if matches!(&error, Error::Refused { rule, .. } if rule == GUARD_BEHIND) {
         it.fail(GUARD_BEHIND, "the signers have lost records, and it may be sent: look for it on the chain");
-        it.state = State::Unknown;
+        it.state = Status::Unknown;
         return;
     }
     let error = restore.doubt_refusal(error);
@@ -235,7 +213,7 @@ fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
         Error::Refused { rule, why } => match rule.as_str() {
             PENDING | "paused" => it.reason.clone_from(why),
             RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
-                (it.state, it.reason) = (State::Approved, format!("the withdrawal waits for a block ({rule})"));
+                (it.state, it.reason) = (Status::Approved, format!("the withdrawal waits for a block ({rule})"));
             }
             // This replica's certificate was revoked. The next leader continues.
             "identity" => {}
@@ -244,26 +222,6 @@ fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
         Error::Misuse { field, why } => it.fail("wallet", &format!("{field}: {why}")),
         _ => tracing::warn!(%error, key = ?it.key, "cannot continue a withdrawal yet"),
     }
-}
-
-/// The first payee's order comes last.
-pub(super) fn order(request: &v1::SendCoinsRequest, index: u32) -> &[u8] {
-    request.more_payouts.get(index as usize).map_or(&request.order, |payout| &payout.order).as_slice()
-}
-
-/// What a request's orders say. Only the signers verify them.
-pub(super) fn orders(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Order> {
-    (0..=request.more_payouts.len() as u32).filter_map(move |index| {
-        let signed = SignedOrder::decode(order(request, index)).ok()?;
-        Order::decode(signed.order.as_slice()).ok()
-    })
-}
-
-fn ordered(request: &v1::SendCoinsRequest) -> impl Iterator<Item = Payout> {
-    orders(request).filter_map(|order| match order.what? {
-        What::Payout(payout) => Some(payout),
-        _ => None,
-    })
 }
 
 #[cfg(test)]
@@ -280,20 +238,20 @@ mod tests {
         let after = |error: Error| {
             let mut it = Withdrawal::default();
             note(&mut it, &restore, error);
-            if it.is_failing() { State::Failed } else { it.state }
+            if it.is_failing() { Status::Failed } else { it.state }
         };
         let sat = Amount::ONE_SAT;
-        assert_eq!(after(wallet_error(WalletError::ReserveUnconfirmed { reserve: sat })), State::Approved);
-        assert_eq!(after(wallet_error(WalletError::Wasteful { coins: 9, fee: sat })), State::Approved);
-        assert_eq!(after(wallet_error(WalletError::Reserve { left: Amount::ZERO, reserve: sat })), State::Failed);
+        assert_eq!(after(wallet_error(WalletError::ReserveUnconfirmed { reserve: sat })), Status::Approved);
+        assert_eq!(after(wallet_error(WalletError::Wasteful { coins: 9, fee: sat })), Status::Approved);
+        assert_eq!(after(wallet_error(WalletError::Reserve { left: Amount::ZERO, reserve: sat })), Status::Failed);
         for error in [Error::refused("identity", ""), Error::refused("paused", ""), Error::unavailable("bitcoind")] {
-            assert_eq!(after(error), State::Waiting);
+            assert_eq!(after(error), Status::Waiting);
         }
         for rule in ["quorum", "order"] {
-            assert_eq!(after(Error::refused(rule, "")), State::Failed);
+            assert_eq!(after(Error::refused(rule, "")), Status::Failed);
         }
-        assert_eq!(after(Error::refused("guard-behind", "")), State::Unknown, "lost records may have sent it");
+        assert_eq!(after(Error::refused("guard-behind", "")), Status::Unknown, "lost records may have sent it");
         restore.note_stale(lightning::ln::types::ChannelId([1; 32]));
-        assert_eq!(after(Error::refused("order", "")), State::Waiting, "a held node denies nothing");
+        assert_eq!(after(Error::refused("order", "")), Status::Waiting, "a held node denies nothing");
     }
 }

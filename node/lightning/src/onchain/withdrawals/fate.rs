@@ -7,8 +7,11 @@ use holdfast_proto::error::Error;
 use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
-use super::{Onchain, errors::internal, origins::are_unrelated};
-use crate::commit::kv::BufferedKv;
+use super::{origins::are_unrelated, state::Fate};
+use crate::{
+    commit::{kv::BufferedKv, stored},
+    onchain::{Onchain, errors::internal},
+};
 
 /// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
 /// is the script that receives the surplus if the payment has no change, and empty otherwise.
@@ -22,7 +25,7 @@ const MERGES: &str = "merges";
 const LISTED_BLOCKS: u32 = 1008;
 
 /// The transactions from which a repeated request gets its answer.
-pub(super) struct Versions {
+pub(crate) struct Versions {
     pub paying: Transaction,
     /// The whole fee of `paying`.
     pub fee: Amount,
@@ -31,7 +34,7 @@ pub(super) struct Versions {
 }
 
 impl Onchain {
-    pub(super) fn record_send(&self, txid: Txid, drains: Option<&Script>, replaces: &[Txid]) {
+    pub(crate) fn record_send(&self, txid: Txid, drains: Option<&Script>, replaces: &[Txid]) {
         self.kv.put(SENDS, &txid.to_string(), drains.map(Script::to_bytes).unwrap_or_default());
         for old in replaces {
             self.kv.put(REPLACED, &old.to_string(), txid.to_string().into_bytes());
@@ -41,48 +44,54 @@ impl Onchain {
         }
     }
 
-    pub(super) fn is_send(&self, txid: Txid) -> bool {
+    pub(crate) fn is_send(&self, txid: Txid) -> bool {
         self.kv.get(SENDS, &txid.to_string()).is_some()
     }
 
-    pub(super) fn is_merge(&self, txid: Txid) -> bool {
+    pub(crate) fn is_merge(&self, txid: Txid) -> bool {
         self.kv.get(MERGES, &txid.to_string()).is_some()
     }
 
     /// The script that receives a transaction's surplus instead of the wallet's change.
-    pub(super) fn drains(&self, txid: Txid) -> Option<ScriptBuf> {
+    pub(crate) fn drains(&self, txid: Txid) -> Option<ScriptBuf> {
         self.kv.get(SENDS, &txid.to_string()).filter(|script| !script.is_empty()).map(ScriptBuf::from_bytes)
     }
 
-    pub(super) fn versions_of(&self, first: Txid) -> Result<Versions, Error> {
+    pub(crate) fn versions_of(&self, first: Txid) -> Result<Versions, Error> {
+        self.versions_up_to(first, self.paying(first)?)
+    }
+
+    pub(super) fn versions_up_to(&self, first: Txid, paying: Txid) -> Result<Versions, Error> {
         let sent = |txid| {
             let lacks = || internal(format!("{txid} was sent under this key, but the wallet does not have it"));
             self.wallet.sent(txid).ok_or_else(lacks)
         };
-        let txid = self.paying(first)?;
-        let own = if self.is_merge(txid) { self.last_unmerged(first).unwrap_or(first) } else { txid };
-        let (paying, fee) = sent(txid)?;
+        let own = if self.is_merge(paying) { self.last_unmerged(first).unwrap_or(first) } else { paying };
+        let (paying, fee) = sent(paying)?;
         Ok(Versions { paying, fee, own: sent(own)?.0 })
     }
 
     /// The transaction that pays the withdrawal that began as `first`.
     pub(super) fn paying(&self, first: Txid) -> Result<Txid, Error> {
+        self.fate(first)?.paying()
+    }
+
+    pub(super) fn fate(&self, first: Txid) -> Result<Fate, Error> {
         let versions: Vec<Txid> = versions(&self.kv, first).collect();
+        // A damaged link would hide a later version, which may have paid.
+        stored::read(&self.kv, REPLACED, &versions.last().unwrap_or(&first).to_string(), stored::text::<Txid>)?;
         let known = versions.iter().rev().find(|txid| self.wallet.knows(**txid)).copied();
         // A restored database may lack a replacement.
         let substitute = |txid: &Txid| {
             self.wallet.substitute(*txid, self.drains(*txid).as_deref(), |rival| !are_unrelated(&self.kv, first, rival))
         };
-        match known.or_else(|| versions.iter().find_map(substitute)) {
-            Some(txid) => Ok(txid),
-            None => survivor(&versions, &self.wallet.double_spent()).map_err(|failure| {
-                let Some(coin) = self.wallet.coin_of_rival(first) else { return failure };
-                Error::unavailable(format!(
-                    "a lost version of this withdrawal may still confirm: ask again once a transaction that spends \
-                     {coin} has {ANTI_REORG_DELAY} confirmations"
-                ))
-            }),
+        if let Some(txid) = known.or_else(|| versions.iter().find_map(substitute)) {
+            return Ok(Fate::Paying(txid));
         }
+        Ok(match survivor(&versions, &self.wallet.double_spent()) {
+            paying @ Fate::Paying(_) => paying,
+            beaten => self.wallet.coin_of_rival(first).map_or(beaten, Fate::Contested),
+        })
     }
 
     /// The recent withdrawals whose payee will not be paid, each by its newest txid before any merge. `lost` comes from
@@ -111,7 +120,7 @@ impl Onchain {
 
     /// Restores the records of a replacement that the database has lost, and that the wallet has found in the mempool.
     /// It may be anywhere in the chain of `bumped`. Without its records, it would pass for a funding and pin its ancestors.
-    pub(super) fn adopt_replacement(&self, bumped: Txid) {
+    pub(crate) fn adopt_replacement(&self, bumped: Txid) {
         for txid in self.wallet.chain(bumped, |_| true).unwrap_or_else(|_| vec![bumped]) {
             let Some(originals) = self.unrecorded_originals(txid) else { continue };
             let drains = if let [only] = originals[..] { self.drains(only) } else { None };
@@ -150,22 +159,18 @@ pub(crate) fn is_replaced(kv: &BufferedKv, wallet: &Wallet, txid: Txid) -> bool 
     versions(kv, txid).skip(1).any(|later| wallet.knows(later))
 }
 
-/// A transaction, its newest replacement, the replacement of that, and so on.
-pub(super) fn versions(kv: &BufferedKv, first: Txid) -> impl Iterator<Item = Txid> {
-    iter::successors(Some(first), |txid| String::from_utf8(kv.get(REPLACED, &txid.to_string())?).ok()?.parse().ok())
+/// A transaction, its newest replacement, the replacement of that, and so on. It ends at a damaged link.
+pub(crate) fn versions(kv: &BufferedKv, first: Txid) -> impl Iterator<Item = Txid> {
+    iter::successors(Some(first), |txid| stored::read(kv, REPLACED, &txid.to_string(), stored::text).ok()?)
 }
 
 /// Decides about a withdrawal if the wallet counts none of its `versions`, which are in the order of their creation.
-fn survivor(versions: &[Txid], lost: &HashMap<Txid, DoubleSpent>) -> Result<Txid, Error> {
+fn survivor(versions: &[Txid], lost: &HashMap<Txid, DoubleSpent>) -> Fate {
     if let Some(txid) = versions.iter().rev().find(|txid| !lost.contains_key(*txid)) {
-        return Ok(*txid);
+        return Fate::Paying(*txid);
     }
     let confirmations = versions.iter().filter_map(|txid| lost.get(txid)).map(|lost| lost.confirmations).min();
-    let why = "another transaction has spent a coin of this withdrawal";
-    Err(match ANTI_REORG_DELAY.saturating_sub(confirmations.unwrap_or(0)) {
-        0 => Error::refused("double-spent", format!("{why}, so its payee was not paid: send again with a new key")),
-        blocks => Error::unavailable(format!("{why}, but may still be undone: ask again after {blocks} more blocks")),
-    })
+    Fate::Beaten { confirmations: confirmations.unwrap_or(0) }
 }
 
 #[cfg(test)]
@@ -178,7 +183,8 @@ mod tests {
     fn a_withdrawal_has_failed_only_when_all_its_versions_have_lost_for_good() {
         let txid = |n: u8| Txid::from_byte_array([n; 32]);
         let lost = |confirmations| DoubleSpent { confirmations, has_payees: true };
-        let fate = |lost: &[(Txid, DoubleSpent)]| survivor(&[txid(1), txid(2)], &lost.iter().copied().collect());
+        let fate =
+            |lost: &[(Txid, DoubleSpent)]| survivor(&[txid(1), txid(2)], &lost.iter().copied().collect()).paying();
         assert_eq!(fate(&[]), Ok(txid(2)));
         assert_eq!(fate(&[(txid(2), lost(9))]), Ok(txid(1)), "only the bump needed that coin");
         assert!(matches!(fate(&[(txid(1), lost(5)), (txid(2), lost(9))]), Err(Error::Unavailable { .. })));

@@ -1,0 +1,98 @@
+//! Gathers the facts about a withdrawal from the database, the wallet, the signers and bitcoind.
+
+use bitcoin::{OutPoint, Txid, hashes::Hash};
+use holdfast_proto::{error::Error, signer::v1::OrderState};
+use holdfast_wallet::Pays;
+use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
+
+use super::{
+    record::{Withdrawal, failure_mark},
+    request::{Payees, Request},
+    state::{Facts, KeyFact, Loss, OrderFacts, Tie},
+};
+use crate::{
+    calls::{key_use::KeyUse, mempool::unavailable},
+    gateways::is_denial,
+    onchain::Onchain,
+};
+
+impl Onchain {
+    /// Asks the signers only if the database has lost commits, and has neither the key nor a pending transaction.
+    pub(super) async fn load(&self, request: &Request) -> Result<Facts, Error> {
+        let mut facts = self.load_stored(request).await?;
+        if matches!(facts.key, KeyFact::Unused) && self.channels.restore.loss_accepted_ms().is_some() {
+            facts.order = self.load_order(request).await?;
+        }
+        Ok(facts)
+    }
+
+    /// Returns only what is stored under the request's key.
+    pub(super) async fn load_stored(&self, request: &Request) -> Result<Facts, Error> {
+        let Some(key) = &request.key else { return Ok(Facts::default()) };
+        let hash = hex::encode(key.request);
+        let used = self.calls.use_of(&key.key).await?;
+        let record = Withdrawal::get(&self.kv, &key.key)?;
+        let key = match used {
+            KeyUse::Done(row) if row.request == failure_mark(&hash) => KeyFact::Closed,
+            KeyUse::Done(row) if key.matches(row.request) => {
+                let first = Txid::from_byte_array(row.payment_id);
+                KeyFact::Signed { first, fate: self.fate(first)? }
+            }
+            KeyUse::Pending(pending) if pending.serves(key) => KeyFact::Pending(pending.error()),
+            KeyUse::Free | KeyUse::Waited if record.as_ref().is_none_or(|it| it.request == hash) => KeyFact::Unused,
+            _ => KeyFact::Taken,
+        };
+        Ok(Facts { key, record, order: OrderFacts::default() })
+    }
+
+    pub(super) async fn load_order(&self, request: &Request) -> Result<OrderFacts, Error> {
+        let (restore, order) = (&self.channels.restore, &request.message.order);
+        let loss = restore.loss_accepted_ms().map(|_| Loss {
+            may_hide_request: order.is_empty() && request.key.is_some() && restore.is_undecided(),
+            may_lack_orders: restore.may_lack_orders(),
+        });
+        let outcome = match self.calls.outcome_of_order(order).await {
+            Err(error) if is_denial(&error) => {
+                return Ok(OrderFacts { loss, refusal: Some(error), ..OrderFacts::default() });
+            }
+            outcome => outcome?,
+        };
+        let mut facts = OrderFacts { loss, state: outcome.state(), ..OrderFacts::default() };
+        let signed = Txid::from_slice(&outcome.txid).ok();
+        let coin = outcome.coin.and_then(|coin| Some(OutPoint::new(Txid::from_slice(&coin.txid).ok()?, coin.vout)));
+        if loss.is_some() && matches!(facts.state, OrderState::InUse | OrderState::CarriedOut) {
+            facts.found = self.adopt_lost(&request.payees, signed, coin);
+        }
+        if let (Some(coin), Some(signed), None) = (coin, signed, facts.found) {
+            let spent = self.wallet.double_spent().get(&coin.txid).map(|it| it.confirmations);
+            facts.tie = Some(Tie {
+                coin,
+                signed,
+                is_in_wallet: self.wallet.sent(signed).is_some(),
+                is_in_mempool: self.bitcoind.in_mempool(signed).await.map_err(unavailable)?,
+                is_coin_gone: spent.is_some_and(|confirmations| confirmations >= ANTI_REORG_DELAY),
+            });
+        }
+        Ok(facts)
+    }
+
+    /// Returns the wallet's version of an order's transaction, if that pays all that the request asks for.
+    fn adopt_lost(&self, payees: &Payees, signed: Option<Txid>, coin: Option<OutPoint>) -> Option<Txid> {
+        let pays_all = |txid: &Txid| {
+            self.wallet.sent(*txid).is_some_and(|(tx, _)| match payees.pays() {
+                Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
+                _ => payees.paid_sat(&tx) > 0,
+            })
+        };
+        // The signers name the last version that they have signed, and an earlier one may have prevailed.
+        let earlier = coin.map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
+        let versions = signed.into_iter().chain(earlier).filter(pays_all);
+        let txid = versions.filter_map(|txid| self.paying(txid).ok()).find(|txid| self.wallet.knows(*txid))?;
+        let (tx, _) = self.wallet.sent(txid)?;
+        // The wallet could not tell it from a funding. A merge stays irreplaceable, because its originals may be lost.
+        if !self.is_send(txid) && self.wallet.payee_count(&tx) == payees.scripts().count() {
+            self.record_send(txid, payees.drains().as_deref(), &[]);
+        }
+        Some(txid)
+    }
+}
