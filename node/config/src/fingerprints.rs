@@ -29,6 +29,7 @@ impl NodeConfig {
         all.add("wallet.deposit_confirmations", wallet.deposit_confirmations);
         all.add_set("wallet.consolidate_up_to_sat_per_vb", wallet.consolidate_up_to_sat_per_vb);
         all.add_set("wallet.ceiling_sat", wallet.ceiling_sat);
+        all.add("wallet.fund_from_withdrawal_change", wallet.fund_from_withdrawal_change);
 
         all.add("channels.min_capacity_sat", channels.min_capacity_sat);
         all.add("channels.max_capacity_sat", channels.max_capacity_sat);
