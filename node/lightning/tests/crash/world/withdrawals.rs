@@ -105,6 +105,21 @@ fn p6_a_recent_image_searches_the_mempool_before_it_withdraws() {
     assert!(world.ours.node.restore().behind().is_some_and(|why| why.contains(&sent.txid)));
 }
 
+/// The token's limit has no effect on the repeat of a withdrawal that is in the mempool.
+#[test]
+fn p6_a_recent_image_searches_the_mempool_before_it_passes_on_a_gateways_refusal() {
+    let mut world = World::restored_before_withdrawal();
+    let node = world.ours.node.clone();
+    let submitted = v1::SubmitRequest {
+        call: Some(Call::SendCoins(request())),
+        arrived: Some(node.gateways.now()),
+        refusal: Some(v1::SubmitRefusal { rule: "token-limit".into(), reason: String::new() }),
+        ..Default::default()
+    };
+    let answer = world.witness(async move { node.submit(submitted).await });
+    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+}
+
 /// The signers tell of the image in their answer to the report of the failure.
 #[test]
 fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
@@ -158,6 +173,18 @@ impl World {
         let world = Self::new(plan(2, Order::Right));
         let script_pubkey = payee().script_pubkey().into_bytes();
         world.ours.keys.order(What::Payout(Payout { script_pubkey, amount_sat: AMOUNT_SAT }));
+        world
+    }
+
+    /// Sends the withdrawal to the mempool, and then starts from an unmarked image that lacks it.
+    fn restored_before_withdrawal() -> Self {
+        let mut world = Self::with_ordered_withdrawal();
+        let (image, progress) = (world.store.back_up(), *world.around.progress.lock().unwrap());
+        world.witness(world.withdrawal()).unwrap();
+        world.quiesce();
+        *world.around.progress.lock().unwrap() = progress;
+        world.restore(image);
+        assert_eq!(world.ours.node.restore().behind(), None);
         world
     }
 
