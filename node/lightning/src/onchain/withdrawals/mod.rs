@@ -83,6 +83,8 @@ impl Onchain {
     /// Sends a withdrawal of which nothing is stored, or lets it wait for approval.
     async fn start(&self, request: &Request, submission: Option<&Submission>) -> Result<v1::SendCoinsResponse, Error> {
         if let Some(submission) = submission {
+            // An old image must notice a lost withdrawal before a token's refusal tells its client to refund.
+            self.must_have_searched().await?;
             self.gateways.admit_withdrawal(submission).await?;
         }
         let sent = self.send_now(request, submission.and_then(Submission::token), None).await;
