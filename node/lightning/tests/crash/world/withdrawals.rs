@@ -120,6 +120,17 @@ fn p6_a_recent_image_searches_the_mempool_before_it_passes_on_a_gateways_refusal
     assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
 }
 
+/// The withdrawal waits for approval in the image, and was approved and sent afterwards.
+#[test]
+fn p6_a_recent_image_searches_the_mempool_before_it_confirms_a_cancellation() {
+    let mut world = World::restored_before_withdrawal();
+    world.keep_withdrawal("payout");
+    let onchain = world.ours.node.onchain.clone();
+    let cancel = v1::CancelWithdrawalRequest { idempotency_key: "payout".into() };
+    let answer = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
+    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+}
+
 /// The signers tell of the image in their answer to the report of the failure.
 #[test]
 fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
