@@ -76,7 +76,8 @@ impl Onchain {
         let restore = &self.channels.restore;
         restore.failed();
         restore.failures_witnessed().await?;
-        // The signers' answer may tell that the node is an old image, whose lost state has sent it.
+        self.must_have_searched().await?;
+        // The signers' answer or the mempool may tell that the node is an old image, whose lost state has sent it.
         restore.admit().map_err(|held| restore.doubt_refusal(held))?;
         // Only a leader of release d57b3a5 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
