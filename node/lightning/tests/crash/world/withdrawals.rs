@@ -159,6 +159,17 @@ fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
     assert_eq!(listed[0].state(), v1::WithdrawalState::Unknown);
 }
 
+/// A client that misses its withdrawal in the list sends it again. The first one is sent once its record is repaired.
+#[test]
+fn p6_no_list_of_transactions_is_final_while_a_pending_record_is_damaged() {
+    let mut world = World::with_ordered_withdrawal();
+    let node = world.ours.node.clone();
+    node.payments.sending.accepted.kv.put("pending-sends", "cut", b"{".to_vec());
+    let fence = v1::FenceRequest { subject: Some(v1::fence_request::Subject::Withdrawals(true)) };
+    let answer = world.witness(async move { node.fence(fence).await });
+    assert!(matches!(&answer, Err(Error::Internal(why)) if why.contains("pending-sends/cut is damaged")), "{answer:?}");
+}
+
 /// A backup that has the pending record is no older than the signature.
 #[test]
 fn p7_a_withdrawal_that_the_database_has_as_pending_holds_no_leader() {
