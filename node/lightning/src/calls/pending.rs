@@ -61,6 +61,12 @@ impl PendingSend {
         kv.names(NAMESPACE).iter().filter_map(|name| stored::read(kv, NAMESPACE, name, stored::json).ok()?).collect()
     }
 
+    /// Like [`Self::all`], but fails if a record is damaged.
+    pub fn try_all(kv: &BufferedKv) -> Result<Vec<Self>, stored::Damaged> {
+        let read = |name: &String| stored::read(kv, NAMESPACE, name, stored::json::<Self>).transpose();
+        kv.names(NAMESPACE).iter().filter_map(read).collect()
+    }
+
     pub fn put(&self, _: &CommitLock<'_>, kv: &BufferedKv) {
         // Cannot fail: it has only texts, numbers and lists.
         kv.put(NAMESPACE, &self.name(), serde_json::to_vec(self).expect("it is valid JSON"));

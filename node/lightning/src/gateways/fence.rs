@@ -81,7 +81,7 @@ impl Gateways {
             // Without a wait for the signers, so that lists outlast their outage.
             self.restore.changed();
             if spending == Spending::Withdrawals {
-                self.withdrawals_ended().await;
+                self.withdrawals_ended().await?;
             }
             // A payment is admitted and recorded between two commits. So it sees the denial, or this commit has it.
             let began = Instant::now();

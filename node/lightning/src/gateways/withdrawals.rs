@@ -53,17 +53,18 @@ impl Gateways {
     }
 
     /// Waits for the withdrawals that have begun, and holds up no new one.
-    pub(super) async fn withdrawals_ended(&self) {
+    pub(super) async fn withdrawals_ended(&self) -> Result<(), Error> {
         let begun = self.withdrawing().clone();
         while begun.iter().any(|it| it.strong_count() > 0) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        // These outlast their calls, and even their leader.
-        let mut pending = PendingSend::all(&self.kv);
+        // These outlast their calls, and even their leader. A damaged one is sent once an operator has repaired it.
+        let mut pending = PendingSend::try_all(&self.kv)?;
         pending.retain(|it| it.details.withdrawal.is_some() && !it.is_signed);
         while pending.iter().any(|it| it.is_stored(&self.kv)) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+        Ok(())
     }
 
     fn withdrawing(&self) -> MutexGuard<'_, Vec<Weak<()>>> {
