@@ -13,6 +13,15 @@
 //! | `Undecided` | lost records may have sent it | "may be sent" | no |
 //! | `Taken` | the key belongs to another request | is refused | yes |
 //!
+//! Four rarer facts lead to these states too:
+//!
+//! - A record that says `unknown`, a tied transaction that only the mempool has, or signers that cannot tell: `Undecided`.
+//! - A record that says `sent`, while its key is not committed yet: `Pending`.
+//! - Without a recent loss, an order whose transaction the wallet has under another key: `New`.
+//! - Without a recent loss, an order that is tied to change which has been beaten for six blocks: `Failed`.
+//!
+//! Without a recent loss, only `attempt` asks the signers about the order, and then decides again.
+//!
 //! "May be sent" is a [`MayBeDone`](holdfast_proto::doubt::MayBeDone). While the node is [held](crate::restore), every
 //! withdrawal gets that answer, because none of these facts can be trusted.
 
