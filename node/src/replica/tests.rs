@@ -1,4 +1,4 @@
-//! The first start of a replica on the main network, with an empty database.
+//! A replica on the main network, with an empty database.
 
 use std::{
     path::Path,
@@ -10,8 +10,10 @@ use std::{
 };
 
 use bitcoin::{Network, constants::genesis_block};
+use holdfast_api::Roles;
 use holdfast_config::{COMMENTED_DEFAULT, NodeConfig};
 use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
+use holdfast_lightning::Warm;
 use holdfast_postgres::server::{Server, until};
 use holdfast_proto::{identity::Role, pki};
 use serde_json::json;
@@ -58,6 +60,20 @@ async fn p7_a_replica_without_fee_estimates_does_not_want_the_lock() {
     assert!(timeout(Duration::from_secs(1), replica.until_chain_is_usable()).await.is_err());
     has_fees.store(true, Ordering::Relaxed);
     timeout(patience, replica.until_chain_is_usable()).await.unwrap();
+}
+
+/// A restore, or the promotion of a server that lags, can take the stored roles away from under a running replica.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_replica_without_the_table_keeps_roles_that_the_database_has_lost() {
+    let (server, folder) = (Server::quick().await, tempfile::tempdir().unwrap());
+    let replica = Replica::new(config(&server, folder.path())).unwrap();
+    let stored: Roles = serde_json::from_str(r#"{"roles":{"viewer":"read"}}"#).unwrap();
+    replica.operators.adopt(stored.clone());
+
+    assert!(timeout(Duration::from_secs(2), replica.follow_roles()).await.is_err());
+    assert_eq!(replica.operators.roles().as_ref(), Some(&stored), "as a standby");
+    replica.load_roles(&Warm::default()).unwrap();
+    assert_eq!(replica.operators.roles(), Some(stored), "as the leader");
 }
 
 fn config(server: &Server, folder: &Path) -> NodeConfig {
