@@ -25,10 +25,9 @@ impl Replica {
         loop {
             // Another loop reports an outage of Postgres.
             if let Ok(record) = self.read_roles().await {
-                match parse(record.as_deref()) {
-                    Ok(roles) => self.operators.adopt(roles),
+                match self.adopt_roles(record.as_deref()) {
                     Err(error) if damage.failed() => tracing::error!("{error}"),
-                    Err(_) => {}
+                    Ok(()) | Err(_) => {}
                 }
             }
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -48,16 +47,25 @@ impl Replica {
     /// Settles the roles of a new leader that has none of its own.
     pub(super) fn load_roles(&self, loaded: &Warm) -> Result<(), StoreError> {
         if self.config.operators.is_none() {
-            self.operators.adopt(parse(loaded.record(&LightningNode::roles_key()))?);
+            self.adopt_roles(loaded.record(&LightningNode::roles_key()))?;
         }
         Ok(())
     }
 
-    /// Needs a running commit loop.
+    /// No leader deletes the record. If it vanishes, the database has lost it, and the roles that we know still hold.
+    fn adopt_roles(&self, record: Option<&[u8]>) -> Result<(), StoreError> {
+        if record.is_some() || self.operators.roles().is_none() {
+            self.operators.adopt(parse(record)?);
+        }
+        Ok(())
+    }
+
+    /// Stores the roles in force, unless the node has never had any. Needs a running commit loop.
     pub(super) async fn store_roles(&self, node: &LightningNode) {
-        if let Some(roles) = &self.config.operators {
+        let Some(roles) = self.operators.roles() else { return };
+        if self.config.operators.is_some() || roles != Roles::all_admins() {
             // Cannot fail: it has only texts.
-            node.keep_roles(serde_json::to_vec(roles).expect("the roles are valid JSON")).await;
+            node.keep_roles(serde_json::to_vec(&roles).expect("the roles are valid JSON")).await;
         }
     }
 }
