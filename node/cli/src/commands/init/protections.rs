@@ -330,6 +330,16 @@ mod tests {
         }
     }
 
+    /// A replica without the table uses the stored roles, and replaces them when it leads with a table.
+    #[test]
+    fn a_first_table_that_admits_unlisted_operators_may_widen_the_stored_roles() {
+        for role in ["admin", "read"] {
+            let lines = changes("node", "", &format!("operators.unlisted = '{role}'"));
+            assert_eq!(lines, [format!("weaker operators.unlisted: unset -> {role}")]);
+        }
+        assert!(!weakens("node", "", "operators = { unlisted = 'none', roles = { ann = 'admin' } }"));
+    }
+
     #[test]
     fn a_setting_without_a_rule_counts_as_weaker() {
         for (program, setting) in [
