@@ -35,6 +35,10 @@ fn verdicts(program: &str, old: &Table, new: &Table) -> Vec<String> {
         let names: BTreeSet<_> = before.listed_operators().chain(after.listed_operators()).collect();
         before.fill_in_roles(old.contains_key("operators"), &names);
         after.fill_in_roles(new.contains_key("operators"), &names);
+        // The replica has used the stored roles until now, and those may give unlisted operators nothing.
+        if !old.contains_key("operators") && new.contains_key("operators") {
+            before.0.remove(&["operators", "unlisted"].map(String::from)[..]);
+        }
     }
     let keys: BTreeSet<_> = before.0.keys().chain(after.0.keys()).collect();
     let changes = keys.into_iter().map(|key| Change { key, before: before.0.get(key), after: after.0.get(key) });
@@ -143,6 +147,7 @@ impl Change<'_> {
             // Each of several bitcoinds checks the others.
             ["bitcoind", _, "url"] => self.after.is_some() && self.keeps_https(),
             ["bitcoind", "url"] | ["gossip", "rapid_sync_url"] => self.keeps_https(),
+            ["operators", "unlisted"] if self.before.is_none() => text(self.after) == Some("none"),
             ["operators", "unlisted"] | ["operators", "roles", _] => {
                 let role = |value: Option<&Value>| value?.clone().try_into::<OperatorRole>().ok();
                 role(self.before).zip(role(self.after)).is_some_and(|(before, after)| after <= before)
