@@ -97,7 +97,8 @@ const TWIN: Check = Check {
     name: "replica-twin",
     severity: Risk,
     risk: "if a copy leads and advertises its original's address, calls miss the leader",
-    remedy: "stop the copy, or give it its own name: docs/how-to/autoscaling.md#give-each-replica-its-own-name",
+    remedy: "stop the copy, or give it its own name and api.advertise: \
+             docs/how-to/autoscaling.md#give-each-replica-its-own-name",
 };
 const FRONT_DIFFERS: Check = Check {
     name: "front-differs",
