@@ -57,6 +57,16 @@ sleep() {{
 }}
 export -f sleep
 """
+# Route 53 remembers a missing name for 15 minutes, which /etc/hosts does not. So this shows each such lookup.
+SHOW_MISSING_NAMES = """
+curl() {
+  local status=0
+  command curl "$@" || status=$?
+  [ $status != 6 ] || echo "DNS lacks ${*: -1}" >&2
+  return $status
+}
+export -f curl
+"""
 STARTED = time.monotonic()
 
 
@@ -282,9 +292,10 @@ class Account:
         # A signer gets ready without its bitcoind, so only its second wait is in vain.
         caller = "await_watchtower" if resource.startswith("Signer") else "start"
         clock = FAST_FORWARD.format(caller=caller, message=waits_in_vain) if waits_in_vain else ""
-        done = machine.shell(f"{clock}chmod +x /root/user-data; /root/user-data 2>&1", check=False)
+        done = machine.shell(f"{SHOW_MISSING_NAMES}{clock}chmod +x /root/user-data; /root/user-data 2>&1", check=False)
         assert (done.returncode != 0) == bool(fails_with) and fails_with in done.stdout, done.stdout
         assert warns in done.stdout, done.stdout
+        assert "DNS lacks http://signer-2." not in done.stdout, "the replicas would find no signer for 15 minutes"
         assert self.cloud.signals[machine.name] == (resource, "FAILURE" if fails_with else "SUCCESS"), done.stdout
         assert not [value for value in self.secrets() if value in done.stdout], "the console shows a secret"
         if fails_with:
