@@ -15,6 +15,9 @@ signer() { runuser -u holdfast-signer -- holdfast-signer "$@"; }
 # A signer that does not answer is no reason to stop, because an update is the way to replace it.
 refuse_older_signers() {
   local ours theirs host
+  # The retry of a failed creation finds a seed, but no names. If we asked for both, DNS would remember for 15 minutes
+  # that they are missing, and the first replicas would reach no signer.
+  getent hosts "signer-1.$STACK.holdfast.internal" >/dev/null || return 0
   ours=$(holdfast-signer --version | cut -d ' ' -f 2)
   for host in signer-{1,2}."$STACK".holdfast.internal; do
     theirs=$(curl --fail --silent --max-time 5 --retry 3 --retry-connrefused --header 'Host: localhost' "http://$host:9912/metrics" |
