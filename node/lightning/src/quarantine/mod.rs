@@ -43,6 +43,8 @@ use crate::{
     metrics::NodeMetrics,
 };
 
+/// The rule that refuses what is set aside.
+pub const QUARANTINE: &str = "quarantine";
 /// Has an [`Entry`] under the name of each suspect that is set aside.
 const NAMESPACE: &str = "quarantine";
 /// An honest peer can be blamed for an HTLC that it has only passed on, so nothing stays for ever.
@@ -183,7 +185,7 @@ impl Quarantine {
             let why = format!(
                 "this has crashed the node, and is set aside: `holdfast quarantine release {suspect}` undoes that"
             );
-            return Err(Error::refused("quarantine", why));
+            return Err(Error::refused(QUARANTINE, why));
         }
         self.state().parked.must_be_whole(suspect)?;
         match self.holds(suspect) {

@@ -3,6 +3,7 @@
 use holdfast_proto::{doubt::MayBeDone, error::Error};
 
 use super::{DATABASE_BEHIND, Restore};
+use crate::quarantine::QUARANTINE;
 
 /// The signers refuse under this rule while their guard lacks records.
 pub const GUARD_BEHIND: &str = "guard-behind";
@@ -20,6 +21,8 @@ impl Restore {
                 MayBeDone::new(rule, format!("the signers cannot tell whether this was carried out before: {why}"))
                     .into()
             }
+            // The request may have been committed before it crashed the node.
+            Error::Refused { rule, why } if rule == QUARANTINE => MayBeDone::new(rule, why).into(),
             Error::Refused { .. } | Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => {
                 self.why_held().map_or(error, may_be_done)
             }
@@ -61,6 +64,7 @@ mod tests {
         let (sound, held) = (restore(0), restore(1));
         assert_eq!(doubted_rule(&held, held.admit().unwrap_err()).as_deref(), Some("database-behind"));
         assert_eq!(doubted_rule(&sound, Error::refused("guard-behind", "")).as_deref(), Some("guard-behind"));
+        assert_eq!(doubted_rule(&sound, Error::refused("quarantine", "")).as_deref(), Some("quarantine"));
         for refusal in [Error::misuse("amount_sat", "exceeds the coins"), Error::refused("order", "it has expired")] {
             assert_eq!(sound.doubt_refusal(refusal.clone()), refusal);
             assert_eq!(doubted_rule(&held, refusal).as_deref(), Some("database-behind"));
