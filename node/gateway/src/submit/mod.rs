@@ -17,7 +17,11 @@ use holdfast_client::{
         fence_request::{Failures, Subject},
     },
 };
-use holdfast_proto::node::{self, LATE, signed};
+use holdfast_proto::{
+    Message,
+    node::{self, LATE, signed},
+    signer::v1::SignedOrder,
+};
 use tonic::{Code, Response, Status};
 
 pub use self::failures::bursts;
@@ -50,7 +54,8 @@ impl Call {
                 Spend::SendKeysend(request) => request.order.clear(),
                 Spend::SendToRoute(request) => request.order.clear(),
                 Spend::SendCoins(request) => {
-                    request.order.clear();
+                    // After a restore, the leader needs it to ask the signers whether they have paid.
+                    request.order = without_signatures(&request.order);
                     request.more_payouts.iter_mut().for_each(|payout| payout.order.clear());
                 }
                 // The outcome of its key would be a text that is worth more than the limit.
@@ -202,11 +207,26 @@ fn refused(refusal: v1::SubmitRefusal) -> Status {
     node::status(Error::refused(refusal.rule, refusal.reason))
 }
 
+/// Returns an order that identifies its withdrawal, but cannot pay it.
+fn without_signatures(order: &[u8]) -> Vec<u8> {
+    let order = SignedOrder::decode(order).unwrap_or_default().order;
+    SignedOrder { order, ..SignedOrder::default() }.encode_to_vec()
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::ready;
 
     use super::*;
+
+    #[test]
+    fn the_order_of_a_refused_withdrawal_keeps_nothing_that_authorises_it() {
+        let vote = Some(holdfast_proto::signer::v1::Vote::default());
+        let signed = SignedOrder { order: vec![1], certificates: vec![vec![2]], signature: vec![3], vote };
+        let sent = SignedOrder::decode(&without_signatures(&signed.encode_to_vec())[..]).unwrap();
+        assert_eq!(sent, SignedOrder { order: vec![1], ..SignedOrder::default() });
+        assert!(without_signatures(&[]).is_empty());
+    }
 
     #[tokio::test]
     async fn only_a_leader_that_rejects_failures_gets_the_older_form() {
