@@ -6,13 +6,16 @@ use holdfast_local::Probe;
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
+/// The label of the invoice that the test asks the frozen leader for.
+const STALE: &str = "asked of the old leader";
+
 #[tokio::test(flavor = "multi_thread")]
 async fn p3_frozen_leader_is_fenced() {
     let scene = Scene::with_channels().await.unwrap();
     let mut stream = scene.stream().await.unwrap();
     stream.settles_after(&scene, Instant::now()).await.unwrap();
 
-    let (old, _) = scene.leader().await.unwrap();
+    let (old, mut old_client) = scene.leader().await.unwrap();
     let old_term = scene.info().await.unwrap().term;
     old.freeze().unwrap();
     let other = async || {
@@ -23,11 +26,13 @@ async fn p3_frozen_leader_is_fenced() {
         Ok(Probe::when(name != old.name(), client, || format!("{name} leads")))
     };
     let mut new = scene.wait_for("the standby to lead", PROMPT, other).await.unwrap();
+    // This call waits in the old leader's socket, and gives it something to write that no other replica writes.
+    let request = v1::CreateInvoiceRequest { label: STALE.into(), ..Default::default() };
+    let stale = tokio::spawn(async move { old_client.create_invoice(request).await });
     let new_term = scene.info().await.unwrap().term;
     assert!(new_term > old_term);
     // The new leader uses the signer and Postgres before the old one wakes up.
     new.create_invoice(v1::CreateInvoiceRequest::default()).await.unwrap();
-    let records = records_of(&scene, old_term).await;
     let signed = signed_for(&scene, old.name());
     assert!(signed > 0, "the journal names the caller of each signature");
 
@@ -37,7 +42,10 @@ async fn p3_frozen_leader_is_fenced() {
     let exit = old.process().exited().unwrap().unwrap();
     assert!(!exit.success(), "a fenced leader must report an error");
 
-    assert_eq!(records_of(&scene, old_term).await, records, "the old leader must not write");
+    stale.await.unwrap().expect_err("the old leader must not hand out an invoice");
+    let written = scene.payments().await.unwrap().into_iter().find(|payment| payment.label == STALE);
+    assert_eq!(written, None, "the old leader must not write");
+    assert_eq!(term_of_last_commit(&scene).await, new_term);
     assert_eq!(signed_for(&scene, old.name()), signed, "the signer must refuse the old leader");
     // Nor did it send anything to peers: a channel would be closed, or a balance wrong.
     stream.finish(&scene).await.unwrap();
@@ -56,9 +64,7 @@ fn signed_for(scene: &Scene, replica: &str) -> usize {
     scene.journal().unwrap().iter().filter(is_fulfilled).count()
 }
 
-/// The last commit of a term, from the database.
-async fn records_of(scene: &Scene, term: i64) -> Vec<(i64, i64)> {
+async fn term_of_last_commit(scene: &Scene) -> i64 {
     let client = scene.postgres().client().await.unwrap();
-    let rows = client.query("SELECT term, sequence FROM holdfast.last_batch WHERE term = $1", &[&term]).await.unwrap();
-    rows.iter().map(|row| (row.get(0), row.get(1))).collect()
+    client.query_one("SELECT term FROM holdfast.last_batch", &[]).await.unwrap().get(0)
 }
