@@ -73,6 +73,8 @@ async fn p6_a_database_from_an_old_backup_pays_nothing_twice_and_finds_every_coi
     scene.channels_usable(2).await.unwrap();
     assert_eq!((scene.ok(&send), scene.info().await.unwrap().database_behind), (sent.clone(), String::new()));
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], false);
+    // Only a new block makes `synced` wait for the leader's broadcasts. An empty one leaves them in the mempool.
+    scene.bitcoind().mine_empty(1).await.unwrap();
     scene.synced().await.unwrap();
     assert!(scene.bitcoind().mempool().await.unwrap().is_empty(), "nothing may be broadcast");
 
