@@ -158,6 +158,8 @@ impl SignerCore {
     /// Says whether a watchtower is configured. With a bound, the signer then leaves penalties to it from the first call on.
     pub fn with_watchtower(mut self, is_configured: bool) -> Self {
         self.has_watchtower = is_configured;
+        // The signer serves its metrics before the watchtower starts, and they must not deny that it has one.
+        self.metrics.watch.configured.set(is_configured.into());
         self
     }
 
