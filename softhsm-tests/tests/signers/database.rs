@@ -26,8 +26,8 @@ async fn p7_an_outage_of_the_guards_database_is_a_pause() {
 
     let mut outages = Vec::new();
     for away in [Duration::ZERO, AWAY] {
-        let begin = Instant::now();
         primary.kill().unwrap();
+        let begin = Instant::now();
         tokio::time::sleep(away).await;
         outages.push(begin..Instant::now());
         scene.explain(primary.start().await).unwrap();
@@ -35,8 +35,8 @@ async fn p7_an_outage_of_the_guards_database_is_a_pause() {
         println!("the database was unavailable for {away:?}: the next payment settled {gap:?} after its start");
     }
 
-    let begin = Instant::now();
     primary.kill().unwrap();
+    let begin = Instant::now();
     scene.explain(standby.promote().await).unwrap();
     // Until it has a standby of its own, it commits nothing, because nothing may depend on a single copy.
     outages.push(begin..Instant::now());
