@@ -241,16 +241,13 @@ fn the_next_leader_repeats_a_budgets_refusal_whose_answer_was_lost() {
 fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
     let mut world = World::with_payee();
     let (node, rows) = (world.ours.node.clone(), world.store.invoices.clone());
-    let await_key_read = || {
-        let began = Instant::now();
-        while std::mem::take(&mut *rows.key_reads.lock().unwrap()) == 0 {
-            assert!(began.elapsed() < Duration::from_secs(30), "the call has not looked up its key");
-            std::thread::yield_now();
-        }
-    };
     let (payments, unordered) = (node.payments.clone(), world.request("shared"));
     let payment = world.around.bitcoind.runtime.spawn(async move { payments.sending.keysend(unordered, None).await });
-    await_key_read();
+    let began = Instant::now();
+    while *rows.key_reads.lock().unwrap() == 0 {
+        assert!(began.elapsed() < Duration::from_secs(30), "the payment has not looked up its key");
+        std::thread::yield_now();
+    }
     // Any commit stores the key while the signers decide.
     rows.keys.lock().unwrap().insert("shared".into(), KeyRow { request: [0; 32], payment_id: hash().0 });
 
@@ -265,16 +262,13 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
         charge: Some(v1::TokenCharge { daily_limit_msat: 1000, amount_msat: 11_000_000 }),
         ..Default::default()
     };
-    let withdraw = move || {
-        let (node, request) = (node.clone(), request.clone());
-        async move { node.submit(v1::SubmitRequest { arrived: Some(node.gateways.now()), ..request }).await }
-    };
-    let withdrawal = world.around.bitcoind.runtime.spawn(withdraw());
-    await_key_read();
+    let request = v1::SubmitRequest { arrived: Some(node.gateways.now()), ..request };
+    let mut withdrawal = Box::pin(async move { node.submit(request).await });
+    // One poll begins it, while the payment still holds the key.
+    let begin = async { tokio::time::timeout(Duration::ZERO, &mut withdrawal).await };
+    world.around.bitcoind.runtime.block_on(begin).expect_err("the withdrawal must wait for the key");
     assert!(matches!(world.call(payment).unwrap(), Err(Error::Refused { .. })));
-    let error = world.call(withdrawal).unwrap().unwrap_err();
-    assert!(matches!(error, Error::Unavailable { .. }) && error.to_string().contains("key was in use"), "{error}");
-    assert_eq!(world.witness(withdraw()).unwrap().refusal.unwrap().rule, "token-budget");
+    assert_eq!(world.witness(withdrawal).unwrap().refusal.unwrap().rule, "token-budget");
 }
 
 #[test]
