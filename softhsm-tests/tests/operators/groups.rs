@@ -10,7 +10,8 @@ use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 #[tokio::test(flavor = "multi_thread")]
 async fn a_replica_without_roles_uses_the_stored_ones_and_the_doctor_names_machines_that_differ() -> Result<()> {
     let builder = Deployment::builder().replicas(2).fronts(2).durable(false);
-    let scene = Scene::start(builder.settings("node.operators.roles.viewer = 'read'")).await?;
+    let with_viewer = "operators = ['operator', 'viewer']\nnode.operators.roles.viewer = 'read'";
+    let scene = Scene::start(builder.settings(with_viewer)).await?;
     let authority = scene.folder().join("pki-authority");
     let viewer = pki::issue(&authority, Role::Operator, "viewer", &scene.folder().join("viewer"), pki::LEAF_LIFETIME)?;
     let [certificate, key] = [viewer.certificate, viewer.key].map(|file| file.display().to_string());
