@@ -112,6 +112,10 @@ impl Operators {
                 "{method} is missing from the table of required roles, so nobody may call it"
             )));
         };
+        // A stream would stay open after the roles have come.
+        if method == "WatchEvents" && self.with_roles(|_| ()).is_none() {
+            return Err(roles_unknown());
+        }
         if method == "ScreenChannels" && caller.role == Role::Operator {
             return match self.with_roles(|roles| roles.screeners.contains(&caller.name)).unwrap_or(false) {
                 true => self.admit(caller, method, OperatorRole::Read, false),
@@ -138,10 +142,7 @@ impl Operators {
                     Err(Error::refused("identity", why))
                 }
                 None if needed <= OperatorRole::Read => Ok(()),
-                // A refusal would be final, and the caller may well have the role.
-                None => Err(Error::unavailable(
-                    "this replica has no table [operators], and has not read the stored roles from Postgres yet",
-                )),
+                None => Err(roles_unknown()),
             },
             Role::Replica if replicas => Ok(()),
             role => Err(Error::refused("identity", format!("{what} is not open to a {role}"))),
@@ -151,6 +152,11 @@ impl Operators {
     fn with_roles<T>(&self, read: impl FnOnce(&Roles) -> T) -> Option<T> {
         self.roles.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(read)
     }
+}
+
+/// A refusal would be final, and the caller may well have the role.
+fn roles_unknown() -> Error {
+    Error::unavailable("this replica has no table [operators], and has not read the stored roles from Postgres yet")
 }
 
 #[cfg(test)]
@@ -217,7 +223,9 @@ mod tests {
             }
         }
         assert!(operators.authorise(&ann, "Diagnose").is_ok());
+        assert!(operators.authorise(&ann, "WatchEvents").is_err());
         operators.adopt(table("roles.ann = 'spend'").unwrap());
+        assert!(operators.authorise(&ann, "WatchEvents").is_ok());
         assert!(operators.authorise(&ann, "SendCoins").is_ok());
         assert!(matches!(operators.authorise(&ann, "CloseChannel"), Err(Error::Refused { .. })));
         assert!(matches!(operators.authorise(&caller(Role::Operator, "eve"), "Diagnose"), Err(Error::Refused { .. })));
