@@ -256,7 +256,8 @@ groups:
   - name: holdfast-gateways
     rules:
       - alert: HoldfastNoGateway
-        expr: count(up{job="holdfast-gateway"}) unless count(holdfast_gateway_ready == 1)
+        # Gateways that have left DNS have no `up` any more. A node without gateways has had none for a day.
+        expr: count(last_over_time(up{job="holdfast-gateway"}[1d])) unless count(holdfast_gateway_ready == 1)
         for: 2m
         labels: {severity: page}
         annotations:

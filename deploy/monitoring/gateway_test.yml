@@ -31,6 +31,16 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{}', value: 1}]
 
+  - name: a group whose last gateway has left DNS pages
+    interval: 1m
+    input_series:
+      - {series: 'up{job="holdfast-gateway",instance="gone"}', values: '1x5 stale'}
+      - {series: 'holdfast_gateway_ready{instance="gone"}', values: '1x5 stale'}
+    promql_expr_test:
+      - expr: count(ALERTS{alertname="HoldfastNoGateway",alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{labels: '{}', value: 1}]
+
   - name: a node without gateways misses none
     interval: 1m
     input_series:
