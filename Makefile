@@ -141,7 +141,7 @@ build-tests: system-build
 	MAKEFLAGS= $(CARGO) build --workspace --bins --tests
 
 # Runs the tests that suites.txt gives to the target, or those that ONLY chooses from all.
-RUN_SUITE = $(PLAIN) $(SCRIPTS)/test.sh $(if $(ONLY),,--suite $@) --workspace --tests -- $(or $(ONLY),$(LONG_TESTS:%=--skip %))
+RUN_SUITE = $(PLAIN) $(SCRIPTS)/test.sh $(if $(ONLY),,--suite $@) --workspace --tests -- $(or $(ONLY:%='%'),$(LONG_TESTS:%=--skip %))
 
 # The set-up runs beside the build.
 test: system-test
@@ -175,7 +175,7 @@ test-long: system
 flakes: system-test
 	@$(PLAIN) $(SCRIPTS)/obstacles.sh 5000
 	@$(PLAIN) $(MAKE) --jobs=3 --no-print-directory build bitcoind test-tools
-	SEED='$(SEED)' RUNS='$(RUNS)' $(PLAIN) $(SCRIPTS)/flakes.sh $(ONLY)
+	SEED='$(SEED)' RUNS='$(RUNS)' $(PLAIN) $(SCRIPTS)/flakes.sh $(ONLY:%='%')
 
 .PHONY: ci runner
 ci:

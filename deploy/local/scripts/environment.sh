@@ -8,12 +8,12 @@ umask 022
 open_files=$(ulimit -Hn)
 ulimit -Sn $((open_files < 65536 ? open_files : 65536))
 
-# These would direct psql and holdfast to your own servers.
-unset "${!PG@}" "${!PATRONI_@}" "${!ETCD@}" "${!HOLDFAST_CLI__@}" HOLDFAST_{ENDPOINTS,SIGNERS,CERT,KEY,CA,CONFIG}
+# These would direct psql, holdfast and the clients of AWS to your own servers.
+unset "${!AWS_@}" "${!PG@}" "${!PATRONI_@}" "${!ETCD@}" "${!HOLDFAST_CLI__@}" HOLDFAST_{ENDPOINTS,SIGNERS,CERT,KEY,CA,CONFIG}
 export PSQLRC=/dev/null
 
 # Tests read logs, and the messages of other programs.
-unset RUST_LOG LANG LANGUAGE "${!LC_@}"
+unset RUST_LOG COLUMNS CLICOLOR_FORCE LANG LANGUAGE "${!LC_@}"
 
 # Downloads still need your proxy. Not all clients understand a range of addresses.
 direct=${no_proxy:-${NO_PROXY:-}}

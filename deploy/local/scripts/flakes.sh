@@ -8,7 +8,7 @@ scripts=$(dirname "$0")
 
 first=${SEED:-$RANDOM} runs=${RUNS:-3}
 [[ $first =~ ^(0|[1-9][0-9]{0,17})$ ]] || { echo "SEED is '$first': pass a whole number" >&2; exit 64; }
-[[ $runs =~ ^[1-9][0-9]*$ ]] || { echo "RUNS is '$runs': pass a whole number above 0" >&2; exit 64; }
+[[ $runs =~ ^[1-9][0-9]{0,5}$ ]] || { echo "RUNS is '$runs': pass a whole number from 1 to 999999" >&2; exit 64; }
 if [ $# -eq 0 ]; then
   mapfile -t kept < <(sed -n '/^holdfast-softhsm-tests: only/,/^[a-z]/{ /^ /p }' "$scripts/suites.txt" | grep --only-matching '[^ ]\+')
   set -- "${kept[@]}"

@@ -16,6 +16,7 @@ exec perl -e '
   if (!$command) { exec { $ARGV[0] } @ARGV; die "cannot start $ARGV[0]: $!\n" }
   # Ctrl-C also reaches the command, which then ends its own children.
   $SIG{INT} = "IGNORE";
+  $SIG{HUP} = $SIG{TERM} = sub { kill $_[0] => $command };
   1 until wait == $command;
   my $status = $?;
   while ((my $orphan = waitpid(-1, $WNOHANG | $WUNTRACED)) > 0) {

@@ -20,8 +20,10 @@ const PRELUDE: &str = r#"
 #[test]
 fn the_shells_settings_do_not_reach_the_tests() {
     let script = r#"umask 077; ulimit -Sn 256; ulimit -Hn 1000
+        export AWS_PROFILE=work COLUMNS=40
         PGSSLMODE=require RUST_LOG=off LC_TIME=de_DE HOLDFAST_CA=mine HOLDFAST_KEEP=1 NO_PROXY=corp environment.sh \
-            bash -c 'echo $(umask) $(ulimit -n) $PGSSLMODE $RUST_LOG $LC_TIME $HOLDFAST_CA $HOLDFAST_KEEP $no_proxy'"#;
+            bash -c 'echo $(umask) $(ulimit -n) $AWS_PROFILE $COLUMNS $PGSSLMODE $RUST_LOG $LC_TIME $HOLDFAST_CA \
+                $HOLDFAST_KEEP $no_proxy'"#;
     expect(script, 0, "0022 1000 1 corp,localhost,127.0.0.1");
 }
 

@@ -72,7 +72,9 @@ fn flakes_tries_each_seed_and_says_how_to_repeat_a_failure() {
     let repeats = ":\n  make flakes ONLY=kill::one SEED=5 RUNS=1\n  make flakes ONLY=kill::two SEED=6 RUNS=1\n";
     flakes("SEED=4 RUNS=4 flakes.sh", 1, repeats);
     flakes("SEED=9 flakes.sh", 1, "seed 9 has ended before any test failed");
-    flakes("RUNS=0 flakes.sh", 64, "pass a whole number above 0");
+    for runs in ["0", "9223372036854775807"] {
+        expect(&format!("RUNS={runs} flakes.sh"), 64, "pass a whole number from 1 to");
+    }
 }
 
 #[test]
@@ -86,9 +88,12 @@ fn the_processor_time_includes_orphans() {
 
 #[test]
 fn no_orphan_stays_frozen() {
-    let script = r#"fake orphan 'kill -STOP $$; echo thawed'
-        timed.sh bash -c 'orphan & until grep -q "(stopped)" /proc/$!/status; do sleep 0.1; done' | timeout 60 cat"#;
-    expect(script, 0, "thawed");
+    let freeze = r#"orphan & until grep -q "(stopped)" /proc/$!/status; do sleep 0.1; done"#;
+    // The command ends by itself, or somebody ends the script.
+    for end in ["true", "kill -TERM $PPID; exec sleep 90"] {
+        let run = format!("timed.sh bash -c '{freeze}; {end}' | timeout 60 cat");
+        expect(&format!("fake orphan 'kill -STOP $$; echo thawed'; {run}"), 0, "thawed");
+    }
 }
 
 /// Runs the script in a new home folder, checks its exit code and a part of its output, and returns the output.
