@@ -11,10 +11,11 @@ pub type TellUnknownPayment = dyn Fn(&Transaction) + Send + Sync;
 
 impl Wallet {
     /// Reports each transaction of a new block or of the mempool that the wallet has never seen, that spends only the
-    /// wallet's coins, and that pays somebody else. A [rescan](Self::scan) reports none.
+    /// wallet's coins, and that pays more than change. A deposit address counts, because a customer is credited for it.
+    /// A [rescan](Self::scan) reports none.
     ///
     /// Claims, rescues and the watchtower also spend coins without a record here. But each of their transactions spends
-    /// an output of a channel too, or pays only the wallet.
+    /// an output of a channel too, or pays only the wallet's change addresses.
     pub fn with_unknown_payments(mut self, tell: Box<TellUnknownPayment>) -> Self {
         self.tell_unknown = Some(tell);
         self
@@ -35,9 +36,8 @@ impl Wallet {
             for (vout, output) in (0..).zip(&tx.output) {
                 if wallet.is_mine(&output.script_pubkey) {
                     change.insert(OutPoint { txid, vout });
-                } else {
-                    pays_others = true;
                 }
+                pays_others |= !wallet.is_change(&output.script_pubkey);
             }
             // Until a block has it, the wallet takes any spend of a claim's coin for that claim, and does not record it.
             let is_claim = tx.input.iter().any(|input| inner.reservations.has(&input.previous_output));
@@ -119,6 +119,14 @@ mod tests {
         let split = spend(&[it.coin], it.wallet.own_script(), 49_000);
         let payment = spend(&[OutPoint::new(split.compute_txid(), 0)], stranger(), 48_000);
         it.mine(&[&split, &payment]);
+        assert_eq!(it.told(), [payment.compute_txid()]);
+    }
+
+    #[test]
+    fn p6_a_payment_to_a_deposit_address_is_reported() {
+        let it = Watched::new();
+        let payment = spend(&[it.coin], it.wallet.new_address().script_pubkey(), 49_000);
+        it.mine(&[&payment]);
         assert_eq!(it.told(), [payment.compute_txid()]);
     }
 
