@@ -167,7 +167,9 @@ impl Cluster {
         // The next leader continues a request that waits for approval.
         let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
         let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
-        let is_answer = matches!(failure.exit, Exit::Software | Exit::NoPermission);
+        // A replica that rejects the caller has not looked at the key.
+        let is_judged = matches!(Error::from(failed.status()), Error::Refused { rule, .. } if rule != "identity");
+        let is_answer = failure.exit == Exit::Software || failure.exit == Exit::NoPermission && is_judged;
         let exit = if is_answer { failure.exit } else { Exit::TryAgain };
         Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))
     }

@@ -120,6 +120,22 @@ async fn a_payment_whose_answer_is_lost_is_repeated_at_the_next_leader_with_the_
     assert!((50..60).contains(&left), "{left} s are left of a minute");
 }
 
+#[tokio::test]
+async fn a_next_leader_that_rejects_the_caller_leaves_the_outcome_unknown() {
+    for (rule, exit) in [("identity", Exit::TryAgain), ("loss-bound", Exit::NoPermission)] {
+        let trust = Trust::new();
+        let (dying, next) = (Dying::start(&trust), listen().await);
+        let endpoints = [dying.endpoint.clone(), address(&next)];
+        let takeover = async {
+            dying.dies_when_asked().await;
+            trust.serve("b", next, Fake { trouble: Some(Error::refused(rule, "no")), ..Fake::leading() })
+        };
+        let endpoints = endpoints.each_ref().map(String::as_str);
+        let (answer, _next) = tokio::join!(operate(&trust, &endpoints, &["pay", "lnbcrt1x"]), takeover);
+        assert_eq!(answer.err().map(|failure| failure.exit), Some(exit), "{rule}");
+    }
+}
+
 /// No other replica takes over.
 #[tokio::test]
 async fn a_payment_whose_outcome_stays_unknown_is_reported_with_its_key() {
