@@ -58,8 +58,9 @@ impl Onchain {
     ) -> Result<Txid, Error> {
         let turn = self.turn().await;
         self.calls.show_optional_order(&request.order).await?;
+        let versions = self.whole_versions(txid)?;
         if !self.wallet.knows(txid) {
-            let newest = versions(&self.kv, txid).filter(|later| self.wallet.knows(*later)).last();
+            let newest = versions.into_iter().rfind(|later| self.wallet.knows(*later));
             return Err(Error::NotFound(match newest {
                 Some(newest) => {
                     format!("the wallet has no transaction {txid}, because {newest} has replaced it: bump that")

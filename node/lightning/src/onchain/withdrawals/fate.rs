@@ -2,7 +2,7 @@
 
 use std::{collections::HashMap, iter};
 
-use bitcoin::{Amount, Script, ScriptBuf, Transaction, Txid};
+use bitcoin::{Address, Amount, Script, ScriptBuf, Transaction, Txid};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
@@ -76,10 +76,20 @@ impl Onchain {
         self.fate(first)?.paying()
     }
 
-    pub(super) fn fate(&self, first: Txid) -> Result<Fate, Error> {
+    /// Returns the [`versions`], unless one of their records is damaged. That could hide the one that has paid.
+    pub(crate) fn whole_versions(&self, first: Txid) -> Result<Vec<Txid>, Error> {
+        let is_payee =
+            |bytes: &[u8]| bytes.is_empty() || Address::from_script(Script::from_bytes(bytes), self.network).is_ok();
         let versions: Vec<Txid> = versions(&self.kv, first).collect();
-        // A damaged link would hide a later version, which may have paid.
-        stored::read(&self.kv, REPLACED, &versions.last().unwrap_or(&first).to_string(), stored::text::<Txid>)?;
+        for name in versions.iter().map(Txid::to_string) {
+            stored::read(&self.kv, REPLACED, &name, stored::text::<Txid>)?;
+            stored::read(&self.kv, SENDS, &name, |bytes| is_payee(bytes).then_some(()))?;
+        }
+        Ok(versions)
+    }
+
+    pub(super) fn fate(&self, first: Txid) -> Result<Fate, Error> {
+        let versions = self.whole_versions(first)?;
         let known = versions.iter().rev().find(|txid| self.wallet.knows(**txid)).copied();
         // A restored database may lack a replacement.
         let substitute = |txid: &Txid| {

@@ -170,6 +170,19 @@ fn p6_no_list_of_transactions_is_final_while_a_pending_record_is_damaged() {
     assert!(matches!(&answer, Err(Error::Internal(why)) if why.contains("pending-sends/cut is damaged")), "{answer:?}");
 }
 
+#[test]
+fn a_bump_names_a_damaged_record_of_its_withdrawal() {
+    for namespace in ["replaced", "sends"] {
+        let mut world = World::with_ordered_withdrawal();
+        let (txid, node) = (world.witness(world.withdrawal()).unwrap().txid, world.ours.node.clone());
+        node.payments.sending.accepted.kv.put(namespace, &txid, vec![0xff, 0, 0xff]);
+        let record = format!("{namespace}/{txid} is damaged");
+        let bump = v1::BumpTransactionRequest { txid, fee_rate_sat_per_vb: 20.0, ..Default::default() };
+        let answer = world.witness(async move { node.onchain.bump(bump).await });
+        assert!(matches!(&answer, Err(Error::Internal(why)) if why.contains(&record)), "{answer:?}");
+    }
+}
+
 /// A backup that has the pending record is no older than the signature.
 #[test]
 fn p7_a_withdrawal_that_the_database_has_as_pending_holds_no_leader() {
