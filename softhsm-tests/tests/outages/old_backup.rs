@@ -133,6 +133,30 @@ async fn p6_a_second_restore_holds_a_withdrawal_as_the_first_did() -> Result<()>
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p6_an_open_that_a_restore_has_lost_funds_no_second_channel() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["bob"]).durable(false)).await?;
+    scene.fund_all(3, Amount::from_sat(1_000_000)).await?;
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    let peer = format!("{}@{}", scene.bob().node_id(), scene.bob().address());
+    let open = |key| ["channel", "open", &peer, "500000sat", "--idempotency-key", key];
+    let funding = outpoint(text(&scene.ok(&open("lost"))["funding_outpoint"]))?.txid;
+    scene.confirm(&[funding]).await?;
+
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    let Output { status, stderr, .. } = scene.cli(&open("lost"));
+    let said = String::from_utf8_lossy(&stderr);
+    assert!(status.code() == Some(75) && said.contains(&funding.to_string()), "{said}");
+    assert_eq!(scene.channels().await?, []);
+    scene.ok(&open("new"));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn p6_a_held_node_refuses_no_spending_call_on_any_interface() -> Result<()> {
     let builder = Deployment::builder().replicas(1).counterparties(&["bob"]).admin_gateways();
     let scene = Scene::start(builder.durable(false)).await?;

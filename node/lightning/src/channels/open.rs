@@ -5,7 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bitcoin::{Amount, FeeRate, OutPoint, ScriptBuf, TxOut, secp256k1::PublicKey};
+use bitcoin::{Amount, FeeRate, OutPoint, ScriptBuf, TxOut, Txid, hashes::Hash, secp256k1::PublicKey};
 use holdfast_model::{Effect, Opening};
 use holdfast_proto::{
     Message, closing,
@@ -37,6 +37,7 @@ use crate::{
         parse,
     },
     peers::must_be_another,
+    restore::{MAY_BE_LOST, may_be_done},
 };
 
 /// The smallest channel that LDK opens.
@@ -92,6 +93,9 @@ impl Channels {
         if is_repeated && !self.came_to_nothing(id).await? {
             return Ok(id);
         }
+        if key.is_some() {
+            self.must_not_be_lost(&request.channels).await?;
+        }
         let mut channels = Vec::new();
         for wanted in &request.channels {
             let user_id = if channels.is_empty() { id } else { user_id::new(&*self.keys) };
@@ -146,6 +150,26 @@ impl Channels {
         }
         self.calls.committed().await?;
         Ok(id)
+    }
+
+    /// Fails if lost commits may have funded these channels. Their key is lost too, so a repeat would fund others.
+    async fn must_not_be_lost(&self, channels: &[v1::OpenChannelRequest]) -> Result<(), Error> {
+        if self.restore.loss_accepted_ms().is_none() {
+            return Ok(());
+        }
+        for v1::OpenChannelRequest { order, .. } in channels {
+            if order.is_empty() && self.restore.is_undecided() {
+                return Err(may_be_done(MAY_BE_LOST));
+            }
+            let outcome = self.calls.outcome_of_order(order).await?;
+            if let Ok(txid) = Txid::from_slice(&outcome.txid) {
+                return Err(may_be_done(format!(
+                    "the database has lost this open, whose funding {txid} is signed: get its money back with \
+                     `holdfast recover`, and use a new key for another channel"
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// A channel of ours must not take a place that the node has promised to a peer.
