@@ -98,7 +98,7 @@ pub(super) mod tests {
     pub fn row(name: char, machine: u8) -> PresenceRow {
         let address = SocketAddr::from(([10, 0, 0, machine], 9736));
         let presence = Presence { name: name.into(), process: 1, beat: 0, address, settings: BTreeMap::new() };
-        PresenceRow { presence, name_hash: name.into(), standby_height: None }
+        PresenceRow { presence, name_hash: name.into(), standby_height: None, has_front: false }
     }
 
     #[test]

@@ -96,7 +96,7 @@ impl Replica {
     }
 
     /// A front that calls and is refused counts, because the next leader would refuse it too.
-    fn has_front(&self) -> bool {
+    pub(super) fn has_front(&self) -> bool {
         // Fronts wait for a leader that is still starting.
         let Some(node) = self.node() else { return true };
         self.front_calls.are_recent() || node.hub().fronts().iter().any(|front| front.state != FrontState::Cut)

@@ -29,7 +29,8 @@ impl Replica {
     pub(super) async fn until_twin_has_our_address(&self, advertised: &str) {
         let can_hand_over = || {
             let height = self.bitcoind.known_height().unwrap_or(0);
-            self.live_processes().is_some_and(|live| has_twin_and_successor(&live, height))
+            let needs_front = self.config.fronts.listen.is_some() && self.has_front();
+            self.live_processes().is_some_and(|live| has_twin_and_successor(&live, height, needs_front))
         };
         let probe = || async { timeout(PROBE_TIMEOUT, self.reaches_twin(advertised)).await == Ok(Some(true)) };
         until_only_twins_answer(can_hand_over, probe).await;
@@ -64,9 +65,11 @@ async fn until_only_twins_answer<F: Future<Output = bool>>(can_hand_over: impl F
 
 /// Whether this process has a twin, and the lead would come to rest at a process that callers reach. Any twin may be the
 /// original, so if only twins stand by, all must be able to lead. Otherwise, two copies would pass the lead back and forth.
-fn has_twin_and_successor(Live { own, others }: &Live, height: u32) -> bool {
-    // A standby that is behind would hand the lead back.
-    let can_lead = |row: &PresenceRow| row.standby_height.is_some_and(|theirs| theirs + AHEAD > height);
+fn has_twin_and_successor(Live { own, others }: &Live, height: u32, needs_front: bool) -> bool {
+    // A standby that is behind, or that lacks the fronts which reach us, would hand the lead back.
+    let can_lead = |row: &PresenceRow| {
+        row.standby_height.is_some_and(|theirs| theirs + AHEAD > height) && (row.has_front || !needs_front)
+    };
     let (twins, strangers): (Vec<_>, Vec<_>) = others.iter().partition(|row| row.name_hash == own.name_hash);
     !twins.is_empty() && (strangers.into_iter().any(can_lead) || twins.into_iter().all(can_lead))
 }
@@ -90,7 +93,15 @@ mod tests {
         ] {
             let rows = others.iter().map(|(name, height)| PresenceRow { standby_height: *height, ..row(*name, 2) });
             let live = Live { own: row('a', 1), others: rows.collect() };
-            assert_eq!(has_twin_and_successor(&live, 100), hands_over, "{others:?}");
+            assert_eq!(has_twin_and_successor(&live, 100, false), hands_over, "{others:?}");
+        }
+    }
+
+    #[test]
+    fn p7_a_leader_that_the_fronts_reach_hands_over_only_to_a_twin_that_they_reach_too() {
+        for has_front in [true, false] {
+            let twin = PresenceRow { standby_height: Some(100), has_front, ..row('a', 2) };
+            assert_eq!(has_twin_and_successor(&Live { own: row('a', 1), others: vec![twin] }, 100, true), has_front);
         }
     }
 

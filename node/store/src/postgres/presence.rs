@@ -40,6 +40,8 @@ pub struct PresenceRow {
     pub name_hash: u32,
     /// The height of its chain, if it stands by and reaches a signer.
     pub standby_height: Option<u32>,
+    /// Whether the fronts reach that standby too.
+    pub has_front: bool,
 }
 
 /// The first keys of the facts. All are negative, and the settings have those below [`FIRST_FACT`].
@@ -92,7 +94,12 @@ fn presence_row(name: String, facts: &BTreeMap<i32, u32>, settings: &[(&String, 
         address: SocketAddr::new(Ipv6Addr::from_bits(ip).to_canonical(), fact(PORT)?.try_into().ok()?),
         settings: settings.iter().filter_map(|(name, class)| Some(((*name).clone(), fact(*class)?))).collect(),
     };
-    Some(PresenceRow { presence, name_hash: fact(NAME)?, standby_height: fact(HEIGHTS + 1) })
+    Some(PresenceRow {
+        presence,
+        name_hash: fact(NAME)?,
+        standby_height: fact(HEIGHTS + 1),
+        has_front: fact(HEIGHTS + 2).is_some(),
+    })
 }
 
 /// Depends only on the name, so that releases with different settings can compare those that they share.
