@@ -1,6 +1,7 @@
 //! The settings that must be the same on every replica, because a failover may pick any of them.
 
 use holdfast_api::Roles;
+use holdfast_net::TorMode;
 use holdfast_postgres::Copies;
 use lightning::ln::msgs::SocketAddress;
 
@@ -9,7 +10,7 @@ use super::{Fingerprints, NodeConfig};
 impl NodeConfig {
     /// `roles` are those in force, which may be the stored ones. They are `None` while they are unknown.
     pub fn fingerprints(&self, roles: Option<&Roles>) -> Fingerprints {
-        let Self { postgres, wallet, channels, peers, fronts, gossip, routing, doctor, .. } = self;
+        let Self { postgres, wallet, channels, peers, fronts, tor, gossip, routing, events, doctor, .. } = self;
         let mut all = Fingerprints::default();
         all.add("alias", self.alias.as_str());
         all.add("color", hex::encode(self.color.to_bytes()));
@@ -51,6 +52,9 @@ impl NodeConfig {
         let own = SocketAddress::from(peers.listen);
         let announced = peers.announce.iter().map(|it| if *it == own { "listen".to_owned() } else { it.to_string() });
         all.add_set("peers.announce", announced);
+        all.add("peers.leave_backup", peers.leave_backup);
+        all.add("tor.socks", tor.socks.is_some());
+        all.add("tor.mode", tor.mode == TorMode::All);
         all.add("fronts.listen", fronts.listen.is_some());
         all.add("fronts.timeout_ms", fronts.timeout.as_millis());
         all.add_set("gossip.rapid_sync_url", gossip.rapid_sync.as_ref().map(|source| &source.url));
@@ -66,6 +70,7 @@ impl NodeConfig {
             all.add_set("operators.screeners", screeners);
         }
 
+        all.add("events.keep_days", events.keep.as_secs());
         // The reasons are only for people.
         all.add_set("doctor.acknowledged", doctor.acknowledged.keys());
         all.add_set("doctor.database_space_gb", doctor.database_space_gb);
@@ -107,7 +112,10 @@ mod tests {
         let default = with("");
         let mut compared = BTreeSet::new();
         for (key, example) in documented_as_same(COMMENTED_DEFAULT) {
+            // This mode needs a proxy.
+            let needed = if key == "tor.mode" { "tor.socks = '127.0.0.1:9050'" } else { "" };
             let other = match (key.as_str(), example) {
+                ("tor.mode", _) => "'all'".into(),
                 ("alias", _) => "'other'".into(),
                 ("color", _) => "'#000000'".into(),
                 ("postgres.host", _) => "['db-1.example', 'db-2.example']".into(),
@@ -119,7 +127,8 @@ mod tests {
                 // The other examples are numbers, or keys without a default.
                 _ => example.parse::<u64>().map_or(example.to_owned(), |number| (number + 1).to_string()),
             };
-            let differences = default.differences(&with(&format!("{key} = {other}")));
+            let mut differences = default.differences(&with(&format!("{needed}\n{key} = {other}")));
+            differences.retain(|name| !needed.starts_with(name));
             assert!(matches!(differences[..], [name] if key.starts_with(name)), "{key} changes {differences:?}");
             compared.extend(differences);
         }
