@@ -3,7 +3,7 @@
 #   make build   all programs, into target/debug
 #   make check   format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
 #   make test-core  custody on SoftHSM, mTLS, fencing and a failover; needs only the demo's packages, and no root
-#   make test    the tests of each crate, and 50 deployments: custody, failover and each promise; ONLY=text runs any test with that in its name
+#   make test    most tests below a deployment, and 50 deployments: custody, failover and each promise; ONLY=text runs any test with that in its name
 #   make test-rest  all other tests of CI: more deployments, searches and our own tooling; needs Tor, npm, Chromium and Patroni
 #   make lint    format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
 #   make ci      lint, test and test-rest: what each change must pass
