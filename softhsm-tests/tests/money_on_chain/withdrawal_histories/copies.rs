@@ -10,8 +10,8 @@ use holdfast_softhsm_tests::{PROMPT, Scene, cluster::copy};
 
 use super::facts::Facts;
 
-/// A node id that no history blocks: the generator of secp256k1.
-const UNBLOCKED: &str = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
+/// A node id that no history needs: the generator of secp256k1.
+const STRANGER: &str = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798";
 
 pub struct Backup {
     sql: String,
@@ -50,15 +50,17 @@ impl Standby {
     pub async fn promote(&self, scene: &Scene, meanwhile: impl FnOnce()) -> Result<()> {
         scene.postgres().fail_over(&self.files).await?;
         meanwhile();
-        // A leader that finds commits missing exits, and its service manager starts it again. This call changes nothing,
-        // but needs a commit, so only a leader that stays can answer it.
-        let request = v1::UnblockNodeRequest { node_id: UNBLOCKED.into(), ..Default::default() };
+        // A leader that finds commits missing exits, and its service manager starts it again. At least one of these
+        // calls needs a commit, so only a leader that stays can answer both.
+        let call = async |mut client: Client| {
+            client.block_node(v1::BlockNodeRequest { node_id: STRANGER.into(), ..Default::default() }).await?;
+            client.unblock_node(v1::UnblockNodeRequest { node_id: STRANGER.into(), ..Default::default() }).await
+        };
         let has_leader = async || {
             for replica in scene.replicas().iter().filter(|replica| !replica.process().is_running()) {
                 replica.process().start()?;
             }
-            let call = async |mut client: Client| client.unblock_node(request.clone()).await;
-            Ok(match scene.operator().ask("a commit", Duration::from_millis(500), call).await {
+            Ok(match scene.operator().ask("a commit", Duration::from_millis(500), &call).await {
                 Ok(_) if scene.replicas().iter().all(|replica| replica.process().is_running()) => Probe::Ready(()),
                 answer => Probe::Waiting(format!("{answer:?}")),
             })

@@ -157,7 +157,7 @@ impl Judge {
                     }
                 }
                 let is_true = [before, facts].iter().any(|facts| reasons::is_true(facts, request, why));
-                ensure!(is_true, "the judge cannot confirm this refusal: {why}");
+                ensure!(is_true, "the judge cannot confirm this refusal: {why}; {}", reasons::largest_coins(facts));
             }
             _ => {}
         }

@@ -132,7 +132,14 @@ fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
         is_usable.then(|| sat.saturating_sub(rate * size_vb(facts, &facts.package(coin.txid))))
     };
     // Only one unconfirmed coin counts, because two would join their clusters.
-    let best_change = change.into_iter().filter_map(after_ancestors).max();
+    let mut change: Vec<u64> = change.into_iter().filter_map(after_ancestors).collect();
+    change.sort_unstable();
+    // What the confirmed coins lack of the reserve must stay as change.
+    let all_confirmed: u64 =
+        free_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid)).map(|(_, sat)| sat).sum();
+    let best_change = change
+        .pop()
+        .map(|best| best.saturating_sub(reserve_sat(facts).saturating_sub(all_confirmed + change.iter().sum::<u64>())));
     let mut values: Vec<u64> = confirmed.into_iter().map(|(_, sat)| sat).chain(best_change).collect();
     values.sort_unstable();
     let mut sum = 0;
@@ -148,12 +155,25 @@ fn spare_coins(facts: &Facts) -> impl Iterator<Item = (OutPoint, u64)> {
     let (mut confirmed, change): (Vec<_>, Vec<_>) =
         free_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
     confirmed.sort_by_key(|(_, sat)| *sat);
-    let mut missing_sat = RESERVE_SAT * facts.fundings.len() as u64;
+    let mut missing_sat = reserve_sat(facts);
     while missing_sat > 0 && !confirmed.is_empty() {
         let place = confirmed.partition_point(|(_, sat)| *sat < missing_sat).min(confirmed.len() - 1);
         missing_sat = missing_sat.saturating_sub(confirmed.remove(place).1);
     }
     confirmed.into_iter().chain(change)
+}
+
+fn reserve_sat(facts: &Facts) -> u64 {
+    RESERVE_SAT * facts.fundings.len() as u64
+}
+
+/// The largest free coins, to explain a finding.
+pub fn largest_coins(facts: &Facts) -> String {
+    let mut coins: Vec<_> = free_coins(facts).map(|(coin, sat)| (sat, facts.is_confirmed(coin.txid))).collect();
+    coins.sort_unstable();
+    let shown =
+        coins.iter().rev().take(40).map(|(sat, is_confirmed)| format!("{sat}{}", if *is_confirmed { "" } else { "?" }));
+    format!("the largest of {} coins, with ? if unconfirmed: {}", coins.len(), shown.collect::<Vec<_>>().join(" "))
 }
 
 /// The coins that bitcoind knows, and that no signed transaction can spend any more.
