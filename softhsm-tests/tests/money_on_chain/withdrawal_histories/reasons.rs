@@ -91,8 +91,13 @@ fn is_true_of_bump(facts: &Facts, txid: Txid, chain: bool, rate: u64, why: &str)
         replaced.extend(cluster.iter().copied().filter(is_current));
     }
     if why.contains("must be at least") || why.contains("already pays") {
+        // The node cannot merge what both the database and the mempool have lost, unless a repeat has rebuilt it.
+        let is_findable =
+            |member: &Txid| *member == txid || facts.is_public(*member) || !facts.forgotten.contains(member);
+        let findable = replaced.iter().copied().filter(is_findable).collect();
         // BIP 125 demands 1 sat/vB more.
-        return fees_sat(facts, &replaced) + size_vb(facts, &replaced) >= rate * size_vb(facts, &replaced);
+        let is_too_low = |old| fees_sat(facts, old) + size_vb(facts, old) >= rate * size_vb(facts, old);
+        return is_too_low(&replaced) || is_too_low(&findable);
     }
     let is_kept = |coin: &OutPoint| !facts.spenders(*coin).iter().any(|spender| replaced.contains(spender));
     let change = facts.coins.iter().filter(|(coin, _)| replaced.contains(&coin.txid) && is_kept(coin));
