@@ -21,6 +21,8 @@ const BASE_VB: u64 = 13 + OUTPUT_VB;
 const HIGHEST_RATE: u64 = 1000;
 /// The default reserve of one channel.
 const RESERVE_SAT: u64 = 329_400;
+/// By `docs/reference/fees.md`, smaller coins do not count towards the reserve.
+const LEAST_RESERVE_COIN_SAT: u64 = 41_400;
 
 pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
     let (Request::Withdraw { rate, .. }
@@ -157,15 +159,15 @@ fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
 /// The free coins, without the confirmed ones that hold the channels' reserve: the smallest that suffices, or else the
 /// largest ones.
 fn spare_coins(facts: &Facts) -> impl Iterator<Item = (OutPoint, u64)> {
-    let (mut confirmed, change): (Vec<_>, Vec<_>) =
-        free_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
+    let (mut confirmed, others): (Vec<_>, Vec<_>) =
+        free_coins(facts).partition(|(coin, sat)| facts.is_confirmed(coin.txid) && *sat >= LEAST_RESERVE_COIN_SAT);
     confirmed.sort_by_key(|(_, sat)| *sat);
     let mut missing_sat = reserve_sat(facts);
     while missing_sat > 0 && !confirmed.is_empty() {
         let place = confirmed.partition_point(|(_, sat)| *sat < missing_sat).min(confirmed.len() - 1);
         missing_sat = missing_sat.saturating_sub(confirmed.remove(place).1);
     }
-    confirmed.into_iter().chain(change)
+    confirmed.into_iter().chain(others)
 }
 
 fn reserve_sat(facts: &Facts) -> u64 {
