@@ -55,6 +55,14 @@ impl Judge {
             _ => (None, false),
         });
         let mut findings = Vec::new();
+        // A call that is on its way while its key is refused gets a refusal too. The other one must have the reason.
+        let refusal_of = |(request, answer): &(Request, Answer)| match (request, answer) {
+            (Request::Withdraw { key, .. }, Answer::Refused(why)) => Some((*key, why.contains("rule denied"))),
+            _ => None,
+        };
+        let refusals: Vec<_> = calls.iter().filter_map(|call| refusal_of(call)).collect();
+        calls
+            .retain(|call| refusal_of(call).is_none_or(|(key, is_echo)| !is_echo || !refusals.contains(&(key, false))));
         for (request, answer) in &calls {
             findings
                 .extend(self.hear_one(before, facts, request, answer).with_context(|| format!("{request:?}")).err());

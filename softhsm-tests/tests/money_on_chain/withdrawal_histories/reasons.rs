@@ -46,12 +46,22 @@ pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
     }
 }
 
-/// An open may be told to wait for a block if the confirmed coins cannot pay for it and for its reserve.
+/// An open may be told to wait for a block if the confirmed coins cannot pay for it and for its reserve, or only wastefully.
 fn is_true_of_open(facts: &Facts, sat: u64, rate: u64, why: &str) -> bool {
-    let confirmed = spare_coins(facts).filter(|(coin, _)| facts.is_confirmed(coin.txid));
-    let money_sat: u64 = confirmed.map(|(_, sat)| sat.saturating_sub(rate * INPUT_VB)).sum();
+    let (confirmed, change): (Vec<_>, Vec<_>) = spare_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
+    let values = || confirmed.iter().map(|(_, sat)| *sat).collect();
+    let needed_sat = sat + rate * (BASE_VB + 2 * OUTPUT_VB);
+    if why.contains("small coins for a fee") {
+        let inputs = inputs_for(values(), needed_sat, rate);
+        return !change.is_empty() && inputs.is_none_or(|inputs| is_wasteful(inputs, rate, sat));
+    }
     let is_about_coins = why.contains("-unconfirmed") || why.contains("the wallet can spend only");
-    is_about_coins && money_sat < sat + RESERVE_SAT + rate * (BASE_VB + 2 * OUTPUT_VB)
+    is_about_coins && inputs_for(values(), needed_sat + RESERVE_SAT, rate).is_none()
+}
+
+/// Whether one large coin would save over three inputs and 1 % of the amount.
+fn is_wasteful(inputs: u64, rate: u64, amount_sat: u64) -> bool {
+    inputs > 4 && inputs * INPUT_VB * rate > amount_sat / 100
 }
 
 fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &str) -> bool {
@@ -63,8 +73,7 @@ fn is_true_of_withdrawal(facts: &Facts, payments: &[Payment], rate: u64, why: &s
     if why.contains("change-unconfirmed") {
         let has_change = facts.signed.iter().any(|txid| facts.is_open(*txid));
         let has_replacement = facts.signed.iter().any(|txid| facts.is_open(*txid) && is_contested(facts, *txid));
-        let is_wasteful = |inputs: u64| has_replacement && inputs > 4 && inputs * INPUT_VB * rate > amount_sat / 100;
-        return has_change && inputs.is_none_or(is_wasteful);
+        return has_change && inputs.is_none_or(|inputs| has_replacement && is_wasteful(inputs, rate, amount_sat));
     }
     if why.contains("reserve") {
         return !facts.fundings.is_empty() && inputs.is_none_or(|inputs| inputs > 20);
@@ -147,7 +156,11 @@ fn fewest_inputs(facts: &Facts, sat: u64, rate: u64) -> Option<u64> {
     let best_change = change
         .pop()
         .map(|best| best.saturating_sub(reserve_sat(facts).saturating_sub(all_confirmed + change.iter().sum::<u64>())));
-    let mut values: Vec<u64> = confirmed.into_iter().map(|(_, sat)| sat).chain(best_change).collect();
+    inputs_for(confirmed.into_iter().map(|(_, sat)| sat).chain(best_change).collect(), sat, rate)
+}
+
+/// How many coins with these values pay `sat` and their own fees.
+fn inputs_for(mut values: Vec<u64>, sat: u64, rate: u64) -> Option<u64> {
     values.sort_unstable();
     let mut sum = 0;
     (1..).zip(values.iter().rev()).find_map(|(count, value)| {
