@@ -112,7 +112,7 @@ impl Inner {
                 continue;
             } else if coin.chain_position.is_confirmed() {
                 usable.push(plain);
-            } else if unconfirmed.is_firm(txid) && !self.contested.contains(&txid) {
+            } else if unconfirmed.is_firm(txid, &self.contested) {
                 usable.push(Usable { cluster: unconfirmed.cluster_size([txid]), ..plain });
             } else {
                 awaited.push(plain);

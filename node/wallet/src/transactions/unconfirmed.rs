@@ -1,7 +1,7 @@
 //! The wallet's unconfirmed transactions, and how they depend on each other.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, HashSet},
     sync::Arc,
 };
 
@@ -58,8 +58,9 @@ impl<'a> Unconfirmed<'a> {
     }
 
     /// Whether only we can keep the transaction from confirming. That is not so for a sweep or a close, which LDK or a
-    /// peer may replace, nor for a replacement, because a miner may still take the original.
-    pub(crate) fn is_firm(&self, txid: Txid) -> bool {
+    /// peer may replace, nor for a replacement, because a miner may still take the original. The `contested` ones may have
+    /// a rival that the wallet lacks.
+    pub(crate) fn is_firm(&self, txid: Txid, contested: &HashSet<Txid>) -> bool {
         let graph = self.wallet.tx_graph();
         let is_ours = |input: &bitcoin::TxIn| {
             graph.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(&spent.script_pubkey))
@@ -68,7 +69,7 @@ impl<'a> Unconfirmed<'a> {
             self.wallet.double_spent().get(&rival).is_some_and(|lost| lost.confirmations >= ANTI_REORG_DELAY)
         };
         let is_firm = |tx: &Transaction| tx.input.iter().all(is_ours) && graph.direct_conflicts(tx).all(has_lost);
-        self.with_ancestors([txid]).iter().all(|txid| is_firm(&self.transactions[txid]))
+        self.with_ancestors([txid]).iter().all(|txid| !contested.contains(txid) && is_firm(&self.transactions[txid]))
     }
 
     /// How many unconfirmed transactions are connected with these. Mempools limit that number.

@@ -111,6 +111,17 @@ fn the_change_of_a_contested_transaction_waits_for_a_block_even_after_a_takeover
 }
 
 #[test]
+fn the_change_of_a_contested_transactions_child_waits_too() {
+    let (wallet, _) = funded(&[COIN]);
+    let parent = send(&wallet, 10_000, 0).unwrap();
+    let child = send(&wallet, 10_000, 0).unwrap();
+    wallet.mark_contested(parent.compute_txid());
+    assert!(wallet.awaits_enough(&send(&wallet, 10_000, 0).unwrap_err()));
+    mine(&wallet, vec![parent]);
+    assert_eq!(send(&wallet, 10_000, 0).unwrap().input[0].previous_output.txid, child.compute_txid());
+}
+
+#[test]
 fn a_repeat_keeps_its_coin_and_adds_another_for_a_higher_fee() {
     let (wallet, coins) = funded(&[COIN, 2 * COIN]);
     for (sat_per_vb, count) in [(2, 1), (50, 2)] {
