@@ -7,6 +7,7 @@ use bitcoin::OutPoint;
 use holdfast_local::{Probe, operator::Client, postgres};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene, cluster::copy};
+use tokio::task::block_in_place;
 
 use super::facts::Facts;
 
@@ -60,16 +61,17 @@ impl Standby {
             for replica in scene.replicas().iter().filter(|replica| !replica.process().is_running()) {
                 replica.process().start()?;
             }
-            Ok(match scene.operator().ask("a commit", Duration::from_millis(500), &call).await {
-                Ok(_) if scene.replicas().iter().all(|replica| replica.process().is_running()) => Probe::Ready(()),
-                answer => Probe::Waiting(format!("{answer:?}")),
-            })
+            let ready = async {
+                scene.operator().ask("a commit", Duration::from_millis(500), &call).await?;
+                // A standby exits too, if it gets the lock while the old leader lives.
+                for replica in scene.replicas() {
+                    replica.ready().await?;
+                }
+                anyhow::Ok(())
+            };
+            Ok(ready.await.map_or_else(|error| Probe::Waiting(format!("{error:#}")), Probe::Ready))
         };
-        scene.wait_for("a leader on the promoted server", PROMPT, has_leader).await?;
-        for replica in scene.replicas() {
-            replica.ready().await?;
-        }
-        Ok(())
+        scene.wait_for("a leader on the promoted server", PROMPT, has_leader).await
     }
 }
 
@@ -105,6 +107,20 @@ impl Image {
         scene.signer().start().await?;
         self.database.restore(scene).await
     }
+}
+
+/// Accepts the loss of a booted image, first at the signer if the node asks for that.
+pub async fn accept_image(scene: &Scene) -> Result<()> {
+    let accept = ["database", "accept-loss", "--yes"];
+    if String::from_utf8_lossy(&scene.cli(&accept).stderr).contains("holdfast-signer guard accept-loss") {
+        kill_replicas(scene)?;
+        scene.signer().kill()?;
+        block_in_place(|| scene.signer().run(&["guard", "accept-loss", "--yes"]))?;
+        scene.signer().start().await?;
+        scene.start_replicas().await?;
+    }
+    scene.ok(&accept);
+    Ok(())
 }
 
 fn kill_replicas(scene: &Scene) -> Result<()> {

@@ -11,7 +11,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene};
 
 use super::{
     clients::{Answer, Clients, Request},
-    copies::{Backup, Image, Standby},
+    copies::{Backup, Image, Standby, accept_image},
     facts::{FINAL, Facts},
     judge::{Judge, Withdrawal},
     network::Network,
@@ -426,7 +426,7 @@ impl<'a> Player<'a> {
         }
         self.repeat_all(Rate::Price(0), |it, facts| it.is_accepted && it.is_lost(facts)).await?;
         if self.is_held().await? {
-            self.scene.ok(&["database", "accept-loss", "--yes"]);
+            accept_image(self.scene).await?;
         }
         self.repeat_all(Rate::Price(0), |it, _| it.is_accepted).await
     }
