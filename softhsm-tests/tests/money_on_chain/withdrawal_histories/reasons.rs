@@ -19,6 +19,8 @@ const OUTPUT_VB: u64 = 43;
 const BASE_VB: u64 = 13 + OUTPUT_VB;
 /// The default of `rules.onchain_max_fee_rate_sat_per_vb`.
 const HIGHEST_RATE: u64 = 1000;
+/// What our commitments pay before a spike, in sat/vB.
+const CALM_COMMITMENT_RATE: f64 = 10.0;
 /// The default reserve of one channel.
 const RESERVE_SAT: u64 = 329_400;
 /// By `docs/reference/fees.md`, smaller coins do not count towards the reserve.
@@ -48,6 +50,10 @@ pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
 
 /// An open may be told to wait for a block if the confirmed coins cannot pay for it and for its reserve, or only wastefully.
 fn is_true_of_open(facts: &Facts, sat: u64, rate: u64, why: &str) -> bool {
+    // The peer declines a commitment below the mempool's floor, and LDK then offers a channel without anchors.
+    if why.contains("the channel has no anchors") {
+        return facts.floor > CALM_COMMITMENT_RATE;
+    }
     let (confirmed, change): (Vec<_>, Vec<_>) = spare_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
     let values = || confirmed.iter().map(|(_, sat)| *sat).collect();
     let needed_sat = sat + rate * (BASE_VB + 2 * OUTPUT_VB);
