@@ -11,7 +11,8 @@ use super::{
     weights,
 };
 
-/// Smaller change is left to the miner.
+/// Even a bid of all coins keeps this much change. LDK would otherwise give an anchor's child an `OP_RETURN` as its only
+/// output, which Bitcoin Knots refuses by default, and Bitcoin Core with `datacarrier=0`.
 const LEAST_CHANGE_SAT: u64 = 330;
 /// Keeps a child within the 10,000 vB up to which mempools make room for it.
 const MOST_COINS: usize = 100;
@@ -126,7 +127,7 @@ impl<'a> Round<'a> {
         let allowed = self.coins.iter().filter(|coin| is_allowed(coin));
         let mut coins: Vec<_> = allowed.filter_map(|coin| Some((self.tier(request, coin)?, *coin))).collect();
         coins.sort_by_key(|(_, coin)| (Reverse(value(coin)), coin.utxo.outpoint));
-        let suffices = |coins: &[&ClaimCoin]| total(coins) >= self.fee_sat(request, coins, 1);
+        let suffices = |coins: &[&ClaimCoin]| spendable(coins) >= self.fee_sat(request, coins, 1);
         for tier in [Tier::Own, Tier::Free, Tier::Stale, Tier::Taken, Tier::Unconfirmed, Tier::Stuck] {
             let coins: Vec<&ClaimCoin> = coins.iter().filter(|(its, _)| *its <= tier).map(|(_, coin)| *coin).collect();
             let smallest = coins.rchunks(1).find(|coin| suffices(coin));
@@ -142,7 +143,7 @@ impl<'a> Round<'a> {
         let (rate, chosen) = choices.map(|coins| (request.rate_with(coins), coins)).max_by_key(|(rate, _)| *rate)?;
         let by_itself = rate_of(request.claim.paid_sat, request.claim.weight);
         (rate >= by_itself + REPLACEMENT_RATE)
-            .then(|| self.bid(request, rate.min(request.rate), chosen, total(chosen), 0))
+            .then(|| self.bid(request, rate.min(request.rate), chosen, spendable(chosen), 1))
     }
 
     fn tier(&self, request: &Request, coin: &ClaimCoin) -> Option<Tier> {
@@ -166,11 +167,7 @@ impl<'a> Round<'a> {
         // Each piece should pay for a claim like this one.
         let each_sat = fee_sat + fee_of(request.rate, weights::CHANGE) + LEAST_CHANGE_SAT;
         let pieces = ((total(coins) - fee_sat) / each_sat).clamp(1, 1 + self.wanted.min(MOST_COINS as u64));
-        let fee_sat = self.fee_sat(request, coins, pieces);
-        match total(coins).saturating_sub(fee_sat) < LEAST_CHANGE_SAT {
-            true => self.bid(request, request.rate, coins, total(coins), 0),
-            false => self.bid(request, request.rate, coins, fee_sat, pieces),
-        }
+        self.bid(request, request.rate, coins, self.fee_sat(request, coins, pieces), pieces)
     }
 
     /// What the wallet pays so that the claim reaches its rate, and replaces the transactions that it conflicts with.
@@ -207,16 +204,24 @@ impl Request {
         self.claim.weight + weights::COIN * coins.len() as u64 + weights::CHANGE * pieces
     }
 
-    /// The rate if all of these coins go to the fee.
+    /// The rate if these coins pay all that they can.
     fn rate_with(&self, coins: &[&ClaimCoin]) -> u32 {
-        let fee_sat: u64 = coins.iter().map(|coin| value(coin) + coin.ancestors.fee.to_sat()).sum();
+        let fee_sat = spendable(coins) + self.claim.paid_sat;
+        let weight = self.weight_with(coins, 1);
+        let ancestors_sat: u64 = coins.iter().map(|coin| coin.ancestors.fee.to_sat()).sum();
         let ancestors: u64 = coins.iter().map(|coin| coin.ancestors.weight.to_wu()).sum();
-        rate_of(fee_sat + self.claim.paid_sat, self.weight_with(coins, 1) + ancestors)
+        // An ancestor that pays more is mined by itself, and does not help.
+        rate_of(fee_sat + ancestors_sat, weight + ancestors).min(rate_of(fee_sat, weight))
     }
 }
 
 fn value(coin: &ClaimCoin) -> u64 {
     coin.utxo.output.value.to_sat()
+}
+
+/// Returns the highest fee that these coins can pay.
+fn spendable(coins: &[&ClaimCoin]) -> u64 {
+    total(coins).saturating_sub(LEAST_CHANGE_SAT)
 }
 
 pub fn total(coins: &[&ClaimCoin]) -> u64 {

@@ -25,6 +25,7 @@ pub fn build(
     let change = coins.iter().map(|coin| coin.utxo.output.value).sum::<Amount>() - Amount::from_sat(bid.fee_sat);
     let selection = CoinSelection {
         confirmed_utxos: coins.iter().map(|coin| coin.utxo.clone()).collect(),
+        // A bid that version 0.7 has stored may have no change.
         change_output: (bid.pieces > 0).then(|| TxOut { value: change, script_pubkey: bumper.wallet.own_script() }),
     };
     let mut event = event.clone();

@@ -79,8 +79,7 @@ impl Claim {
 /// Bids with a half, a quarter and an eighth of the fee, as far as they can replace one at `last_rate`.
 pub fn halves(bid: &Bid, last_rate: u32) -> Vec<Bid> {
     let halves = (1..=3).map(|times| Bid { rate: bid.rate >> times, fee_sat: bid.fee_sat >> times, ..bid.clone() });
-    // Without change, the coins set the fee.
-    halves.filter(|half| half.pieces > 0 && half.rate >= last_rate + REPLACEMENT_RATE).collect()
+    halves.filter(|half| half.rate >= last_rate + REPLACEMENT_RATE).collect()
 }
 
 /// The fee with which a transaction of this weight replaces an anchor's child. It must exceed the child's fee, and also its

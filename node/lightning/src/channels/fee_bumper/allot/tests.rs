@@ -57,7 +57,7 @@ fn a_claim_takes_the_smallest_coin_that_pays_for_it() {
 fn with_too_little_a_claim_bids_all_that_raises_its_rate() {
     let Allotment { bid, is_short } = only(&request(1, 60, 30), &[coin(0, 10_000), coin(1, 400)]);
     let bid = bid.unwrap();
-    assert_eq!((is_short, vouts(&bid), bid.fee_sat, bid.rate / 250), (true, vec![0], 10_000, 23));
+    assert_eq!((is_short, vouts(&bid), bid.fee_sat, bid.rate / 250), (true, vec![0], 10_000 - 330, 22));
     let without_coins = only(&request(1, 60, 30), &[]);
     assert!(without_coins.is_short && without_coins.bid.is_none());
 }
@@ -125,7 +125,7 @@ fn a_replacement_adds_an_unconfirmed_coin_only_when_the_others_are_used_up() {
     request.last = only(&request, &[coin(0, 30_000)]).bid;
     let coins = [ClaimCoin { holder: Some(request.id), ..coin(0, 30_000) }, unconfirmed(1, 900_000, 150)];
     request.rate = 100 * 250;
-    for expected in [(vec![0], 67), (vec![1], 100)] {
+    for expected in [(vec![0], 66), (vec![1], 100)] {
         request.last = only(&request, &coins).bid;
         assert_eq!(request.last.as_ref().map(|bid| (vouts(bid), bid.rate / 250)), Some(expected));
     }
@@ -184,7 +184,7 @@ proptest! {
             let Some(bid) = bid else { continue };
             prop_assert!(bid.coins.iter().all(|coin| used.insert(*coin)));
             let spent: u64 = bid.coins.iter().map(|coin| values[coin.vout as usize]).sum();
-            prop_assert!(spent >= bid.fee_sat + bid.pieces * 330 && (bid.pieces > 0 || spent == bid.fee_sat));
+            prop_assert!(spent >= bid.fee_sat + bid.pieces * 330 && bid.pieces > 0);
             let weight = WEIGHT + 273 * bid.coins.len() as u64 + 124 * bid.pieces;
             prop_assert!((bid.fee_sat + 900) * 1000 >= u64::from(bid.rate) * weight);
             prop_assert!(is_short || bid.rate == request.rate);
