@@ -6,6 +6,7 @@ mod endpoint;
 mod http;
 mod message;
 mod method;
+mod relay;
 mod rpc;
 mod verdict;
 
@@ -13,5 +14,6 @@ pub use blocking::Blocking;
 pub use endpoint::{BitcoindAuth, BitcoindUrl, Endpoint};
 pub use message::{Failure, NOT_FOUND, printable};
 pub use method::Method;
+pub use relay::{anchor_probe, strict_options};
 pub use rpc::Rpc;
 pub use verdict::Verdict;

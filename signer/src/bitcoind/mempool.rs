@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, HashMap};
 
 use bitcoin::{Amount, FeeRate, OutPoint, Transaction, Txid, consensus::encode::serialize_hex};
-use holdfast_bitcoind::{Method, Verdict};
+use holdfast_bitcoind::{Method, Verdict, anchor_probe, strict_options};
 use holdfast_proto::error::Error;
 use serde_json::{Value, json};
 
@@ -44,6 +44,16 @@ impl Bitcoind {
     pub fn least_feerate(&self) -> Result<FeeRate, Error> {
         let mempool = self.call(Method::GetMempoolInfo, json!([]))?;
         feerate(&mempool["mempoolminfee"]).ok_or_else(|| self.unexpected(Method::GetMempoolInfo))
+    }
+
+    /// Describes the options with which bitcoind would refuse some of our transactions.
+    pub fn strict_options(&self) -> Result<Vec<&'static str>, Error> {
+        // A signer's whitelist may lack `testmempoolaccept`.
+        let refusal = match self.send(&anchor_probe())? {
+            Sent::Rejected(why) => why,
+            Sent::Accepted => return Err(self.unexpected(Method::SendRawTransaction)),
+        };
+        Ok(strict_options(&self.call(Method::GetMempoolInfo, json!([]))?, &refusal))
     }
 
     /// The transactions in the mempool that spend some of these outputs.

@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl Rescue<'_> {
-    /// The error names a channel that the watchtower could not close, and says why.
+    /// The error names a channel that the watchtower could not close, or the options of bitcoind that are in its way.
     pub fn rehearse(&self) -> Result<(), String> {
         let least = self.bitcoind.least_feerate().map_err(|error| error.to_string())?.to_sat_per_vb_ceil();
         if least > self.rules.onchain_max_fee_rate_sat_per_vb {
@@ -36,6 +36,10 @@ impl Rescue<'_> {
                 });
                 checked.map_err(|why| format!("the channel with keys {}: {why}", hex::encode(id)))?;
             }
+        }
+        let options = self.bitcoind.strict_options().map_err(|error| error.to_string())?;
+        if !options.is_empty() {
+            return Err(format!("its bitcoind may refuse a close or a claim: {}", options.join(", ")));
         }
         Ok(())
     }

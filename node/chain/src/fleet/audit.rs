@@ -2,9 +2,10 @@
 
 use std::time::{Duration, Instant};
 
+use bitcoin::consensus::encode::serialize_hex;
 use futures::future::join_all;
-use holdfast_bitcoind::{Failure, Method};
-use serde_json::Value;
+use holdfast_bitcoind::{Failure, Method, anchor_probe, strict_options};
+use serde_json::{Value, json};
 use tokio::{sync::OwnedMutexGuard, time::timeout};
 
 use super::{Fleet, Member, NO_SUCH_METHOD};
@@ -19,6 +20,8 @@ pub struct Audit {
     pub is_before_30: bool,
     /// It refuses to estimate fees, as with `blocksonly`.
     pub has_no_estimator: bool,
+    /// The options with which it would refuse some of our transactions.
+    pub strict_options: Vec<&'static str>,
     /// Why a request with the size of a full block fails, although small ones succeed.
     pub large_request_failure: Option<String>,
     /// Why the last rehearsal of a scan of the UTXO set was cut off.
@@ -61,13 +64,19 @@ async fn audit(member: &Member) -> Option<Audit> {
     }
     // The version itself would need a further right. This field came with version 30.
     let mempool = member.rpc.call::<Value>(Method::GetMempoolInfo, &[]).await;
-    let is_before_30 = mempool.is_ok_and(|info| info.get("maxdatacarriersize").is_none());
+    let is_before_30 = mempool.as_ref().is_ok_and(|info| info.get("maxdatacarriersize").is_none());
+    let probed = member.rpc.call::<Value>(Method::TestMempoolAccept, &[json!([serialize_hex(&anchor_probe())])]).await;
+    let probed = probed.unwrap_or_default();
     let estimate = member.rpc.call::<Value>(Method::EstimateSmartFee, &[6.into()]).await;
     Some(Audit {
         name: member.name.clone(),
         forbidden,
         is_before_30,
         has_no_estimator: matches!(estimate, Err(Failure::Refused { code, .. }) if code != NO_SUCH_METHOD),
+        strict_options: strict_options(
+            &mempool.unwrap_or_default(),
+            probed[0]["reject-reason"].as_str().unwrap_or_default(),
+        ),
         ..Audit::default()
     })
 }

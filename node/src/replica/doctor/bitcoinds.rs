@@ -48,6 +48,7 @@ pub(super) fn judge_audit(audit: &Audit) -> impl Iterator<Item = Finding> {
             .as_ref()
             .map(|why| TIMEOUT.found(&subject, format!("a search of its UTXO set fails: {why}"))),
         audit.has_no_estimator.then(|| FEES.found(&subject, "it does not estimate fees")),
+        (!audit.strict_options.is_empty()).then(|| RELAY.found(&subject, audit.strict_options.join(", "))),
         audit.is_before_30.then(|| OLD.found(&subject, "it is older than Bitcoin Core 30")),
     ];
     rows.into_iter().flatten()
@@ -76,6 +77,12 @@ const FEES: Check = Check {
     severity: Risk,
     risk: "the node may bid too little in fees, and a new leader on mainnet waits for an estimate",
     remedy: "remove `blocksonly` from its configuration",
+};
+const RELAY: Check = Check {
+    name: "bitcoind-relay",
+    severity: Risk,
+    risk: "it may refuse a force-close, a claim or a fee bump",
+    remedy: "remove these options from its configuration: docs/reference/bitcoind.md",
 };
 const OLD: Check = Check {
     name: "bitcoind-old",
@@ -123,6 +130,7 @@ mod tests {
         assert_eq!(found(Audit { forbidden: vec!["submitpackage"], ..Audit::default() }), "bitcoind-rights");
         assert_eq!(found(Audit { is_before_30: true, ..Audit::default() }), "bitcoind-old");
         assert_eq!(found(Audit { has_no_estimator: true, ..Audit::default() }), "bitcoind-fees");
+        assert_eq!(found(Audit { strict_options: vec!["dust"], ..Audit::default() }), "bitcoind-relay");
         assert_eq!(found(Audit { large_request_failure: Some("413".into()), ..Audit::default() }), "bitcoind-proxy");
         assert_eq!(found(Audit { scan_failure: Some("504".into()), ..Audit::default() }), "bitcoind-timeout");
     }
