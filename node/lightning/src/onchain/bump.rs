@@ -91,7 +91,9 @@ impl Onchain {
                     Error::misuse(field, format!("{why}; to replace all connected withdrawals at once, add --chain"))
                 }
                 Error::Misuse { field, why } => {
-                    Error::misuse(field, why + &self.dropped_ancestors(&coins.psbt.unsigned_tx).unwrap_or_default())
+                    let advice = too_many_replaced(&why, &details.replaces, request.fee_rate_sat_per_vb)
+                        .or_else(|| self.dropped_ancestors(&coins.psbt.unsigned_tx));
+                    Error::misuse(field, why + &advice.unwrap_or_default())
                 }
                 other => other,
             })?;
@@ -195,4 +197,18 @@ impl Onchain {
             replaced_txids: replaced.map(ToString::to_string).collect(),
         })
     }
+}
+
+/// Returns advice if bitcoind has refused a merge of this `chain`, parents first, for the number of its transactions.
+///
+/// Bitcoin Core lets a replacement evict 100. Before version 31, it counts each one again for every ancestor that shares an
+/// input with the replacement. So 14 withdrawals that have each added a coin count as 105.
+fn too_many_replaced(why: &str, chain: &[Txid], sat_per_vb: f64) -> Option<String> {
+    let newest = chain.last()?;
+    why.contains("too many potential replacements").then(|| {
+        format!(
+            "; Bitcoin Core before 31 cannot replace so long a chain: let its newest withdrawal pay for its ancestors \
+             with `holdfast wallet bump {newest} --fee-rate {sat_per_vb}`, or upgrade bitcoind"
+        )
+    })
 }
