@@ -10,4 +10,5 @@ mod losses;
 mod mempool;
 mod network;
 mod proxy;
+mod relay;
 mod verdicts;

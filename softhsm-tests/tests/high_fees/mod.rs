@@ -14,20 +14,20 @@ use holdfast_local::{Builder, Counterparty, Deployment, Probe, market::Market, w
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
 /// An address of somebody else.
-const CUSTOMER: &str = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
+pub const CUSTOMER: &str = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
 
-fn builder(peers: &[&str]) -> Builder {
+pub fn builder(peers: &[&str]) -> Builder {
     Deployment::builder().counterparties(peers).default_allowance().durable(false)
 }
 
 /// Sends one coin to our wallet. Mine a block to confirm it.
-async fn deposit(scene: &Scene, sat: u64) -> Result<Txid> {
+pub async fn deposit(scene: &Scene, sat: u64) -> Result<Txid> {
     let address: Address<_> = scene.ok(&["address"])["address"].as_str().context("an address")?.parse()?;
     scene.bitcoind().pay(&[(address.require_network(Network::Regtest)?, Amount::from_sat(sat))]).await
 }
 
 /// Gives a peer coins for its channels and its own reserve. Mine a block to confirm them.
-async fn fund(scene: &Scene, peer: &Counterparty) -> Result<()> {
+pub async fn fund(scene: &Scene, peer: &Counterparty) -> Result<()> {
     let coin = (peer.new_address().await?, Amount::from_sat(10_000_000));
     scene.bitcoind().pay(&vec![coin; 8]).await.map(drop)
 }

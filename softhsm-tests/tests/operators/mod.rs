@@ -23,7 +23,7 @@ use holdfast_local::wait::unanswered;
 use serde_json::Value;
 
 /// Parses what `holdfast --json doctor` or `drill` has printed. They print nothing while no replica answers.
-fn report(output: &Output) -> Result<Value> {
+pub fn report(output: &Output) -> Result<Value> {
     const TRY_AGAIN: [i32; 2] = [69, 75];
     serde_json::from_slice(&output.stdout).map_err(|_| {
         let error = anyhow!("no report: {output:?}");
