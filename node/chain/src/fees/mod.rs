@@ -119,6 +119,13 @@ impl FeeEstimates {
         limited.max(self.least_for_anchors()).clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
     }
 
+    /// Whether our commitments with anchors get a lower rate than peers may demand, as in the first blocks of a spike.
+    pub fn anchors_lag(&self) -> bool {
+        let Market { floor, slow, .. } = self.market();
+        let demanded = for_anchors(floor.now, slow.now).min(MAX_FEE_RATE);
+        self.get_est_sat_per_1000_weight(ConfirmationTarget::AnchorChannelFee) < demanded
+    }
+
     /// Keeps our commitments with anchors at or below this rate, unless [`Self::least_for_anchors`] is higher.
     pub fn limit_anchors(&self, most: u32) {
         self.most_for_anchors.store(most, Ordering::Relaxed);

@@ -50,8 +50,8 @@ pub fn is_true(facts: &Facts, request: &Request, why: &str) -> bool {
 
 /// An open may be told to wait for a block if the confirmed coins cannot pay for it and for its reserve, or only wastefully.
 fn is_true_of_open(facts: &Facts, sat: u64, rate: u64, why: &str) -> bool {
-    // The peer declines a commitment below the mempool's floor, and LDK then offers a channel without anchors.
-    if why.contains("the channel has no anchors") {
+    // The peer declines a commitment below the mempool's floor.
+    if why.contains("commitment-rate-low") {
         return facts.floor > CALM_COMMITMENT_RATE;
     }
     let (confirmed, change): (Vec<_>, Vec<_>) = spare_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));

@@ -29,7 +29,7 @@ use lightning::{
 
 use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
-use super::{close_limits::CloseLimits, unfunded::Unfunded, user_id};
+use super::{close_limits::CloseLimits, commitment_fee::has_anchors, unfunded::Unfunded, user_id};
 use crate::{
     calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes},
     commit::{
@@ -42,12 +42,13 @@ use crate::{
 
 const NAMESPACE: &str = "fundings";
 const FORMER_NAMESPACE: &str = "funding";
+const COMMITMENT_RATE_LOW: &str = "commitment-rate-low";
 
 pub struct Fundings {
     parts: FundingParts,
     /// Those that can still change. The key-value store has every one.
     known: Mutex<BTreeMap<u128, Funding>>,
-    /// Why the signer or the wallet last refused a funding transaction. We tell the operator, but not the peer.
+    /// Why the signer, the wallet or the node last refused a funding. We tell the operator, but not the peer.
     refused: Mutex<Option<(u128, Error)>>,
 }
 
@@ -154,6 +155,16 @@ impl Fundings {
         reserve: Reserve,
     ) {
         let Some((mut funding, at)) = self.unsent_of(user_id, channel) else { return };
+        if self.has_lost_anchors(channel) {
+            let why = format!(
+                "peer {} has declined a channel with anchors, probably because the fee rate of our commitments is still \
+                 below the market's: try again after a few blocks, unless `holdfast doctor` reports that a channel \
+                 holds the rate back",
+                funding.channels[at].peer
+            );
+            *self.refused() = Some((funding.id, Error::refused(COMMITMENT_RATE_LOW, why.clone())));
+            return self.fail(locked, funding, &why);
+        }
         funding.channels[at].script = Some(script);
         let (Source::Wallet { sat_per_kw }, Some(outputs)) = (funding.source, funding.outputs()) else {
             return self.save(locked, funding);
@@ -172,6 +183,16 @@ impl Fundings {
             Ok(()) => self.ask_for_signatures(locked, funding),
             Err(why) => self.fail(locked, funding, &format!("the channel cannot be funded: {why}")),
         }
+    }
+
+    /// Whether the channel lacks anchors only because of a fee spike. If a peer declines our commitment's rate, LDK offers
+    /// a channel without anchors instead, and does not tell us the peer's reason. That channel would outlast the spike.
+    fn has_lost_anchors(&self, id: ChannelId) -> bool {
+        let is_downgraded = |channel: &ChannelDetails| {
+            !has_anchors(channel) && channel.counterparty.features.supports_anchors_zero_fee_htlc_tx()
+        };
+        self.parts.fees.anchors_lag()
+            && self.parts.manager.list_channels().iter().any(|it| it.channel_id == id && is_downgraded(it))
     }
 
     /// Step 2.
