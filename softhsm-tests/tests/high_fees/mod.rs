@@ -1,6 +1,7 @@
 //! A fee spike and full mempools cost no channel and no payment. All settings are the defaults, the signers' limits included,
 //! unless a test says otherwise.
 
+mod commitment_rate;
 mod few_coins;
 mod full_bound;
 mod low_rates;
