@@ -216,11 +216,14 @@ impl Node {
     }
 
     fn record(&self, channels: &[([u8; 32], ChannelState)]) {
-        let recorded = self.guard.decide(|draft| {
-            channels.iter().for_each(|(id, state)| draft.set_channel(*id, state.clone()));
-            Ok(())
-        });
-        recorded.unwrap();
+        // A decision must be stored within seconds, which a busy machine does not manage for thousands of records.
+        for some in channels.chunks(50) {
+            let recorded = self.guard.decide(|draft| {
+                some.iter().for_each(|(id, state)| draft.set_channel(*id, state.clone()));
+                Ok(())
+            });
+            recorded.unwrap();
+        }
     }
 }
 
