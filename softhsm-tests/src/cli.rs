@@ -23,6 +23,7 @@ impl Scene {
 
     /// Starts `holdfast --json` and does not wait; [`answer`] does. The command outlasts a takeover.
     pub fn begin(&self, arguments: &[&str]) -> Result<Child> {
+        holdfast_local::delays::before_blocking(arguments.first().unwrap_or(&"holdfast"));
         Ok(self.holdfast(&["--json", "--timeout", "60s"]).args(arguments).spawn()?)
     }
 

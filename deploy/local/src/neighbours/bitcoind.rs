@@ -2,6 +2,7 @@
 
 use std::{
     fs,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
     process::Command,
     sync::{Mutex, PoisonError},
@@ -29,6 +30,8 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{
+    delays,
+    distance::Distance,
     files,
     host::Host,
     ports::Port,
@@ -48,6 +51,8 @@ const MATURITY: u32 = 100;
 pub struct Bitcoind {
     process: Process,
     rpc_port: Port,
+    /// Under `make flakes`, this may delay the calls that come to [`Self::url`].
+    slow_way: Option<Distance>,
     peer_port: Port,
     /// The bitcoinds that it connects to whenever it starts.
     neighbours: Mutex<Vec<String>>,
@@ -106,7 +111,8 @@ impl Bitcoind {
         );
         let process = Process::new(name, host.launch(launch), logs);
         let (neighbours, faucet) = (Mutex::default(), Faucet::new());
-        Ok(Self { process, rpc_port, peer_port, neighbours, data, password, faucet, host })
+        let slow_way = if ip == Ipv4Addr::LOCALHOST { delays::way_to_bitcoind(rpc_port.number())? } else { None };
+        Ok(Self { process, rpc_port, slow_way, peer_port, neighbours, data, password, faucet, host })
     }
 
     /// The `rpcwhitelist` that operators copy. Holdfast's programs log in with the cookie, which may call nothing else.
@@ -122,7 +128,8 @@ impl Bitcoind {
 
     /// `host:port` of the RPC.
     pub fn url(&self) -> String {
-        self.rpc_port.address().to_string()
+        let port = self.slow_way.as_ref().map_or(self.rpc_port.number(), Distance::port);
+        format!("{}:{port}", self.host.ip())
     }
 
     /// bitcoind writes a new cookie at each start.
@@ -306,7 +313,7 @@ impl Bitcoind {
 
     /// Calls any RPC of Bitcoin Core.
     pub async fn rpc(&self, method: &str, parameters: &[Value]) -> Result<Value> {
-        crate::delays::at(method).await;
+        delays::at(method).await;
         let credentials = BASE64_STANDARD.encode(format!("{RPC_USER}:{}", self.password));
         let endpoint = HttpEndpoint::for_host(self.host.ip().to_string()).with_port(self.rpc_port());
         let answer = RpcClient::new(&credentials, endpoint).call_method::<Json>(method, parameters).await;

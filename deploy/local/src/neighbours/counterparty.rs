@@ -136,6 +136,10 @@ impl Counterparty {
         self.inner.port.address().to_string()
     }
 
+    pub fn port(&self) -> u16 {
+        self.inner.port.number()
+    }
+
     /// The folder with all its state. While the node is halted, you may replace it.
     pub fn storage(&self) -> &Path {
         &self.inner.recipe.storage
@@ -379,6 +383,7 @@ impl Recipe {
 async fn listen(node: Arc<Node>, story: Arc<Mutex<Story>>) {
     loop {
         let event = node.next_event_async().await;
+        crate::delays::at("a peer's event").await;
         story.lock().unwrap_or_else(PoisonError::into_inner).add(event);
         // If this fails, ldk-node repeats the event, and tests notice that.
         let _ = node.event_handled();

@@ -23,6 +23,8 @@ use std::{
 use fastrand::Rng;
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
+use crate::distance::Distance;
+
 const LONGEST_MS: u64 = 700;
 const POSTGRES: &str = "postgres";
 /// The programs on the path of a payment, by the first 15 bytes of their names, which is all that the kernel keeps.
@@ -30,9 +32,10 @@ const PRODUCT: [&str; 5] = ["holdfast-front", "holdfast-gatewa", "holdfast-node"
 
 #[derive(Clone, Copy, PartialEq)]
 enum Kind {
-    /// The product's programs run only in short slices, so that the test, the peers and the blocks overtake them.
+    /// The product's programs run only in short slices, and some of their calls reach bitcoind late. So the test, the peers
+    /// and the blocks overtake them.
     ProductIsLate,
-    /// The test sleeps around its waits, and before its calls to bitcoind.
+    /// The test sleeps around its waits, before its commands and its calls to bitcoind, and before it hears of a peer's event.
     TestIsLate,
     /// One of the product's programs or a bitcoind stands still, and then another.
     PartPauses,
@@ -43,17 +46,43 @@ struct Delays {
     kind: Kind,
     is_suspended: bool,
     parts: Vec<Part>,
-    /// How often the test has come to each of its steps.
+    /// How often each step has come.
     visits: HashMap<String, u32>,
 }
 
 /// Lets the test be late at one of its steps.
 pub(crate) async fn at(step: &str) {
-    let delay = delays().and_then(|mut delays| delays.of_test(step));
-    if let Some(delay) = delay {
-        eprintln!("delays: the test sleeps for {delay:?} at '{step}'");
+    if let Some(delay) = of_test(step) {
         tokio::time::sleep(delay).await;
     }
+}
+
+/// The same for a step that blocks its thread.
+pub fn before_blocking(step: &str) {
+    if let Some(delay) = of_test(step) {
+        thread::sleep(delay);
+    }
+}
+
+fn of_test(step: &str) -> Option<Duration> {
+    let delay = delays()?.draw(Kind::TestIsLate, step)?;
+    eprintln!("delays: the test sleeps for {delay:?} at '{step}'");
+    Some(delay)
+}
+
+/// Returns a slow way to the bitcoind on this port of the loopback interface, if the seed wants one.
+///
+/// A pause stops all threads of a program alike. This lets its answer overtake its own broadcast.
+pub(crate) fn way_to_bitcoind(port: u16) -> anyhow::Result<Option<Distance>> {
+    let of_request = |request: &[u8]| {
+        let request = String::from_utf8_lossy(request);
+        let method = request.split_once("\"method\":")?.1.split('"').nth(1)?;
+        let delay = delays()?.draw(Kind::ProductIsLate, method)?;
+        eprintln!("delays: {method} reaches bitcoind after {delay:?}");
+        Some(delay)
+    };
+    let is_wanted = delays().is_some_and(|delays| delays.kind == Kind::ProductIsLate);
+    is_wanted.then(|| Distance::varying(port, move |request| of_request(request).unwrap_or_default())).transpose()
 }
 
 /// Allows pauses of a child process. The caller must not have reaped it.
@@ -110,8 +139,8 @@ impl Delays {
     }
 
     /// Each step has its own draws, so that one more look of a probe does not change the delays of all later steps.
-    fn of_test(&mut self, step: &str) -> Option<Duration> {
-        if self.kind != Kind::TestIsLate || self.is_suspended {
+    fn draw(&mut self, kind: Kind, step: &str) -> Option<Duration> {
+        if self.kind != kind || self.is_suspended {
             return None;
         }
         let visits = self.visits.entry(step.to_owned()).or_default();
@@ -120,7 +149,7 @@ impl Delays {
         let mut random =
             words.fold(Rng::with_seed(self.seed), |mut random, word| Rng::with_seed(random.u64(..) ^ word));
         // Some steps come thousands of times, so the chance falls with each visit.
-        let is_late = random.f64() < 0.5 / f64::from(*visits).sqrt();
+        let is_late = random.f64() < 0.8 / f64::from(*visits).sqrt();
         is_late.then(|| Duration::from_millis(random.u64(1..=LONGEST_MS)))
     }
 

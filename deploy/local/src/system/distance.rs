@@ -26,6 +26,11 @@ pub(crate) struct Distance {
 impl Distance {
     /// `server` is a port of the loopback interface. Each direction takes half of `round_trip`.
     pub(crate) fn to(server: u16, round_trip: Duration) -> Result<Self> {
+        Self::varying(server, move |_| round_trip / 2)
+    }
+
+    /// `delay` says how long each piece of data takes, in either direction. None overtakes another.
+    pub(crate) fn varying(server: u16, delay: impl Fn(&[u8]) -> Duration + Copy + Send + 'static) -> Result<Self> {
         let (port, ended) = (Port::lease()?, Arc::<AtomicBool>::default());
         let listener = TcpListener::bind(port.address())?;
         let stop = Arc::clone(&ended);
@@ -36,7 +41,7 @@ impl Distance {
                     return;
                 }
                 // If the server does not listen, this closes the client's connection.
-                let _ = relay(client, server, round_trip / 2);
+                let _ = relay(client, server, delay);
             }
         });
         Ok(Self { port, ended })
@@ -55,7 +60,11 @@ impl Drop for Distance {
     }
 }
 
-fn relay(client: TcpStream, server: u16, delay: Duration) -> std::io::Result<()> {
+fn relay(
+    client: TcpStream,
+    server: u16,
+    delay: impl Fn(&[u8]) -> Duration + Copy + Send + 'static,
+) -> std::io::Result<()> {
     let server = TcpStream::connect((Ipv4Addr::LOCALHOST, server))?;
     for stream in [&client, &server] {
         stream.set_nodelay(true)?;
@@ -67,7 +76,7 @@ fn relay(client: TcpStream, server: u16, delay: Duration) -> std::io::Result<()>
 }
 
 /// Copies everything until one side closes its connection.
-fn carry(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+fn carry(mut from: TcpStream, mut to: TcpStream, delay: impl Fn(&[u8]) -> Duration) {
     let (under_way, arriving) = mpsc::channel::<(Instant, Vec<u8>)>();
     thread::spawn(move || {
         for (due, bytes) in arriving {
@@ -81,7 +90,7 @@ fn carry(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
     });
     let mut buffer = vec![0; 64 * 1024];
     while let Ok(length @ 1..) = from.read(&mut buffer) {
-        if under_way.send((Instant::now() + delay, buffer[..length].to_vec())).is_err() {
+        if under_way.send((Instant::now() + delay(&buffer[..length]), buffer[..length].to_vec())).is_err() {
             break;
         }
     }
