@@ -42,11 +42,9 @@ async fn force_close(stage: &Stage, closer: Side) -> Result<()> {
     alice.fail(expiring.hash).await?;
     let (claimed, expiring) = (claimed.hash.to_string(), expiring.hash.to_string());
     let ours = output_of(&commitment, INCOMING_SAT);
-    let are_claimed = async || {
-        stage.mine(1).await?;
-        Ok((stage.bitcoind().is_unspent(ours).await?, stage.payment(&claimed).await?.status()))
-    };
-    stage.until("both claims", are_claimed, |seen| *seen == (false, PaymentStatus::Succeeded)).await?;
+    let claims = async || Ok((stage.bitcoind().is_unspent(ours).await?, stage.payment(&claimed).await?.status()));
+    // LND broadcasts its claim only at a further block.
+    stage.mine_until("both claims", 1, 100, claims, |seen| *seen == (false, PaymentStatus::Succeeded)).await?;
     stage.mine(6).await?;
     paying.succeeds().await?;
 

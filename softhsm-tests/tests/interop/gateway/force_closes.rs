@@ -113,10 +113,9 @@ async fn close(stage: &Stage, closer: &Rest, peer: &Rest) -> Result<[Vec<Answer>
         for end in [closer, peer] {
             pending += end.get(IN_LIMBO[0]).await?[IN_LIMBO[1]].as_array().map_or(0, Vec::len);
         }
-        stage.mine(u32::from(pending > 0)).await?;
         Ok(pending)
     };
-    stage.until("the last sweep", in_limbo, |pending| *pending == 0).await?;
+    stage.mine_until("the last sweep", 1, 200, in_limbo, |pending| *pending == 0).await?;
     let ends = (
         entry("own close, over", closer, CLOSED, &is_it).await?,
         entry("peer's close, over", peer, CLOSED, &is_it).await?,
