@@ -8,6 +8,7 @@
 //! | two thirds of the estimate for 100 blocks | Core Lightning refuses less than half of that estimate |
 //! | at least 1.25 times the mempool's floor | an LDK peer closes a channel whose rate is below its floor |
 //! | the rate can fall to 25 sat/vB at once, and then at most halves every three hours | a peer's floor can be higher than ours, and a restarted bitcoind forgets its own |
+//! | below 25 sat/vB, it falls at once to eight times the estimate for two blocks | Core Lightning and Eclair refuse ten times theirs |
 //! | at most 100 sat/vB, or ten times the floor | Eclair refuses more |
 //! | above 10 sat/vB, the rate at most doubles with each block | an LDK peer closes a channel whose rate is far above its estimate |
 //! | a rise waits until every channel that we have funded stays within the signers' limit on fees | LDK gives all those channels the same rate |
@@ -110,7 +111,10 @@ impl FeeEstimates {
     /// mempool's floor, and our bitcoinds forget theirs when they restart.
     pub fn least_for_anchors(&self) -> u32 {
         let (inherited, now) = (*self.inherited.read().unwrap_or_else(PoisonError::into_inner), Instant::now());
-        self.market().anchors_least.at(now).max(inherited.map_or(0, |least| least.at(now)))
+        let market = self.market();
+        let least = market.anchors_least.at(now).max(inherited.map_or(0, |least| least.at(now)));
+        // No peer's floor is that far above what the next blocks take.
+        if least <= UNSEEN_FLOOR { least.min(market.high_next.saturating_mul(8)) } else { least }
     }
 
     /// Returns the rate that our commitments with anchors get unless [`Self::hold_anchors`] holds it back.
@@ -153,6 +157,15 @@ impl FeeEstimates {
         result
     }
 
+    /// Runs LDK's `tick`, which sets the rates of our commitments, and keeps those without anchors at or below `ceiling`.
+    /// The wallet and cooperative closes use the same estimate, and must not be held back.
+    pub fn hold_without_anchors<T>(ceiling: u32, tick: impl FnOnce() -> T) -> T {
+        let before = CEILING_WITHOUT_ANCHORS.replace(ceiling);
+        let result = tick();
+        CEILING_WITHOUT_ANCHORS.set(before);
+        result
+    }
+
     fn market(&self) -> Market {
         let known = *self.market.read().unwrap_or_else(PoisonError::into_inner);
         known.unwrap_or_else(|| Market::new(&FeeReports::default(), None))
@@ -168,6 +181,7 @@ impl FeeEstimator for FeeEstimates {
             // Our commitments keep a spike's rate for hours. Above this estimate, their fees would count as dust, and LDK
             // would add no HTLC to them.
             ConfirmationTarget::MaximumFeeEstimate => self.market().rate(target).max(self.least_for_anchors()),
+            ConfirmationTarget::NonAnchorChannelFee => self.market().rate(target).min(CEILING_WITHOUT_ANCHORS.get()),
             _ => self.market().rate(target),
         };
         rate.clamp(FEERATE_FLOOR_SATS_PER_KW, MAX_FEE_RATE)
@@ -176,6 +190,7 @@ impl FeeEstimator for FeeEstimates {
 
 thread_local! {
     static DEMANDS: Cell<bool> = const { Cell::new(true) };
+    static CEILING_WITHOUT_ANCHORS: Cell<u32> = const { Cell::new(u32::MAX) };
 }
 
 /// What block space costs, from all bitcoinds together.
@@ -427,6 +442,21 @@ mod tests {
     fn a_falling_estimate_takes_no_commitment_below_a_floor_that_only_the_peer_has() {
         let after = |estimate| estimates(&[&[(1, estimate)], &[(1, 6)]])(AnchorChannelFee);
         assert_eq!([6, 30, 150].map(after), [4, 20, 25].map(sat_per_vb));
+    }
+
+    #[test]
+    fn a_fading_rate_stays_below_what_calm_peers_refuse() {
+        let after = |estimate| estimates(&[&[(1, 150)], &[(1, estimate)]])(AnchorChannelFee);
+        assert_eq!([1, 2, 4].map(after), [8, 16, 25].map(sat_per_vb));
+    }
+
+    #[test]
+    fn a_held_rate_without_anchors_lasts_only_for_the_tick() {
+        let rate = estimates(&[&[(1, 150)]]);
+        let held =
+            FeeEstimates::hold_without_anchors(sat_per_vb(20), || [NonAnchorChannelFee, AnchorChannelFee].map(&rate));
+        assert_eq!(held, [20, 100].map(sat_per_vb));
+        assert_eq!(rate(NonAnchorChannelFee), sat_per_vb(150));
     }
 
     #[test]

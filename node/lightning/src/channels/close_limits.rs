@@ -9,7 +9,7 @@ use holdfast_proto::closing::{ANCHORS_SAT, DUST_SAT, MOST_HTLCS, SLOTS_PER_PLACE
 use holdfast_signer_client::v1::Loss;
 use lightning::{chain::chaininterface::FEERATE_FLOOR_SATS_PER_KW, ln::channel_state::ChannelDetails};
 
-use super::fee_exposure;
+use super::{commitment_fee::has_anchors, fee_exposure};
 
 /// This many HTLCs may be on their way into a channel while its rate rises.
 pub(super) const CROSSING_HTLCS: u64 = 4;
@@ -21,8 +21,9 @@ pub struct CloseLimits {
     has_places: AtomicBool,
     /// The rate that mempools demand of the channels that we have funded.
     wanted_rate: AtomicU32,
-    /// The rate that those channels get unless a limit holds it back.
+    /// The rates that those channels get unless a limit holds them back.
     market_rate: AtomicU32,
+    market_rate_without_anchors: AtomicU32,
 }
 
 impl CloseLimits {
@@ -32,6 +33,7 @@ impl CloseLimits {
             has_places: loss.channel_places.is_some().into(),
             wanted_rate: AtomicU32::new(0),
             market_rate: AtomicU32::new(0),
+            market_rate_without_anchors: AtomicU32::new(0),
         }
     }
 
@@ -56,23 +58,35 @@ impl CloseLimits {
         self.wanted_rate.store(sat_per_kw, Relaxed);
     }
 
-    /// From now on, we offer only as many HTLCs in our channels as the peers' limit would pay for at this rate.
-    pub fn expect_market_rate(&self, sat_per_kw: u32) {
-        self.market_rate.store(sat_per_kw, Relaxed);
+    /// From now on, we offer only as many HTLCs in our channels as the peers' limit would pay for at these rates.
+    pub fn expect_market_rates(&self, with_anchors: u32, without_anchors: u32) {
+        self.market_rate.store(with_anchors, Relaxed);
+        self.market_rate_without_anchors.store(without_anchors, Relaxed);
+    }
+
+    fn market_rate_of(&self, channel: &ChannelDetails) -> u32 {
+        if has_anchors(channel) { &self.market_rate } else { &self.market_rate_without_anchors }.load(Relaxed)
     }
 
     /// Whether a rise of our rate waits, because it would take this channel beyond its peer's limit.
     pub fn holds_back_rise(&self, channel: &ChannelDetails) -> bool {
-        fee_exposure::holds_back(channel, self.market_rate.load(Relaxed))
+        fee_exposure::holds_back(channel, self.market_rate_of(channel))
     }
 
-    /// Returns the highest rate that our channels may get now. LDK gives all of them the same, so a rise waits for the busiest.
+    /// Like [`Self::ceiling`], for our channels without anchors.
+    pub fn ceiling_without_anchors(&self, channels: &[ChannelDetails]) -> u32 {
+        let due = self.market_rate_without_anchors.load(Relaxed);
+        fee_exposure::ceiling(channels.iter().filter(|channel| !has_anchors(channel)), due)
+    }
+
+    /// Returns the highest rate that our channels with anchors may get now. LDK gives all of them the same, so a rise waits for the busiest.
     pub fn ceiling(&self, channels: &[ChannelDetails]) -> u32 {
         let ours = channels.iter().filter(|channel| channel.is_outbound);
         let htlcs = ours.clone().map(|of| of.pending_inbound_htlcs.len() + of.pending_outbound_htlcs.len()).max();
         let present = ours.filter_map(|channel| channel.feerate_sat_per_1000_weight).max();
         let by_signers = self.ceiling_at(present.unwrap_or(0), htlcs.unwrap_or(0));
-        by_signers.min(fee_exposure::ceiling(channels, self.market_rate.load(Relaxed).min(by_signers)))
+        let with_anchors = channels.iter().filter(|channel| has_anchors(channel));
+        by_signers.min(fee_exposure::ceiling(with_anchors, self.market_rate.load(Relaxed).min(by_signers)))
     }
 
     fn ceiling_at(&self, present: u32, htlcs: usize) -> u32 {
@@ -88,7 +102,7 @@ impl CloseLimits {
         let wanted = if channel.is_outbound { self.wanted_rate.load(Relaxed) } else { 0 };
         let sat_per_kw = channel.feerate_sat_per_1000_weight.unwrap_or(0).max(wanted);
         let by_signers = self.slots_at(sat_per_kw, channel.pending_inbound_htlcs.len());
-        by_signers.min(fee_exposure::slots(channel, self.market_rate.load(Relaxed)))
+        by_signers.min(fee_exposure::slots(channel, self.market_rate_of(channel)))
     }
 
     pub fn is_full(&self, channel: &ChannelDetails) -> bool {

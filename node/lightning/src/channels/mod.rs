@@ -40,7 +40,10 @@ use holdfast_model::{ChannelRow, ChannelState};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Wallet, WalletError};
-use lightning::ln::{channel_state::ChannelDetails, types::ChannelId};
+use lightning::{
+    chain::chaininterface::{ConfirmationTarget, FeeEstimator},
+    ln::{channel_state::ChannelDetails, types::ChannelId},
+};
 use tokio::sync::Notify;
 
 use self::{
@@ -53,7 +56,7 @@ use self::{
 use super::{
     calls::{Calls, outcomes::Outcomes, parse},
     ldk::{ChainMonitor, ChannelManager, Router},
-    peers::{dialer::Dialer, restriction::Restriction},
+    peers::{dialer::Dialer, gate::dust, restriction::Restriction},
     restore::{Doubt, Forgotten, Restore},
 };
 
@@ -127,18 +130,28 @@ impl Channels {
         self.limit_rate(of_forwards);
     }
 
-    /// Sets the highest rate that LDK may give our commitments. Call it directly before LDK's tick, because it depends on the
-    /// HTLCs in flight, and on which peers are connected.
-    pub(crate) fn limit_rate(&self, of_forwards: &close_limits::CloseLimits) {
+    /// Sets the highest rate that LDK may give our commitments with anchors. It depends on the HTLCs in flight, and on which
+    /// peers are connected.
+    fn limit_rate(&self, of_forwards: &close_limits::CloseLimits) {
         let limits = &self.router.close_limits;
         let wanted = self.fees.least_for_anchors().min(MAX_FEE_RATE);
         limits.expect_rate(wanted);
         of_forwards.expect_rate(wanted);
         self.fees.limit_anchors(limits.highest_rate());
-        let market = self.fees.wanted_for_anchors();
-        limits.expect_market_rate(market);
-        of_forwards.expect_market_rate(market);
+        for limits in [limits, of_forwards] {
+            let without_anchors = self.fees.get_est_sat_per_1000_weight(ConfirmationTarget::NonAnchorChannelFee);
+            limits.expect_market_rates(self.fees.wanted_for_anchors(), without_anchors);
+        }
         self.fees.hold_anchors(limits.ceiling(&self.manager.list_channels()));
+    }
+
+    /// Runs LDK's tick, which gives our commitments their new rates, as far as the signers and the peers allow.
+    pub fn tick(&self, of_forwards: &close_limits::CloseLimits) {
+        self.limit_rate(of_forwards);
+        let channels = self.manager.list_channels();
+        dust::limit_ours(&*self.manager, &channels);
+        let ceiling = self.router.close_limits.ceiling_without_anchors(&channels);
+        FeeEstimates::hold_without_anchors(ceiling, || self.manager.timer_tick_occurred());
     }
 
     /// Returns the channels whose HTLCs keep the rate of all our commitments from rising.

@@ -210,8 +210,7 @@ async fn tick_manager(node: Arc<LightningNode>) {
             let was_paused = pause.has_changed().unwrap_or(false) || pause.borrow().is_some();
             pause.mark_unchanged();
             if due.elapsed() < LATE && !was_paused {
-                node.channels.limit_rate(&node.payments.forwards.screening.slots.close_limits);
-                node.manager.timer_tick_occurred();
+                node.channels.tick(&node.payments.forwards.screening.slots.close_limits);
             }
         });
         // Not an interval, which would make up for a missed tick at once.

@@ -33,6 +33,8 @@ const PER_FEE_RATE: u64 = 4000;
 pub const USUAL_LIMIT: MaxDustHTLCExposure = MaxDustHTLCExposure::FeeRateMultiplier(PER_FEE_RATE);
 /// The signer's default limit.
 pub const HIGHEST_LIMIT_MSAT: u64 = 1_000_000_000;
+/// Core Lightning's default. It stops a channel without anchors if our higher rate turns more than this into dust.
+const OURS_WITHOUT_ANCHORS: MaxDustHTLCExposure = MaxDustHTLCExposure::FixedLimitMsat(50_000_000);
 /// The highest dust limit that LDK accepts of a peer. A smaller HTLC may lack an output at any fee rate.
 const SMALL_MSAT: u64 = 546_000;
 /// Our highest estimate is never below this, in satoshi per 1000 weight units.
@@ -51,6 +53,25 @@ fn has_anchors(channel: &ChannelDetails) -> bool {
 fn fee_room_msat(channel: &ChannelDetails, feerate: u32) -> u64 {
     let weight = if has_anchors(channel) { weight::commitment(fee_rates::FREE_HTLCS) } else { WEIGHT_WITHOUT_ANCHORS };
     if channel.is_outbound { 0 } else { u64::from(feerate.saturating_sub(ALWAYS_EXPECTED)) * weight }
+}
+
+/// Gives our channels without anchors their limit. LDK then sends no rate that would exceed it, so call this before its tick.
+pub fn limit_ours(manager: &impl AChannelManager, channels: &[ChannelDetails]) {
+    for channel in channels.iter().filter(|channel| is_ours_without_anchors(channel)) {
+        if channel.config.is_some_and(|config| config.max_dust_htlc_exposure != OURS_WITHOUT_ANCHORS) {
+            set(manager, &channel.counterparty.node_id, channel.channel_id, OURS_WITHOUT_ANCHORS);
+        }
+    }
+}
+
+fn is_ours_without_anchors(channel: &ChannelDetails) -> bool {
+    channel.is_outbound && channel.channel_type.is_some() && !has_anchors(channel)
+}
+
+fn set(manager: &impl AChannelManager, peer: &PublicKey, channel: ChannelId, limit: MaxDustHTLCExposure) {
+    let update = ChannelConfigUpdate { max_dust_htlc_exposure_msat: Some(limit), ..Default::default() };
+    // Fails only if the channel has closed meanwhile.
+    let _ = manager.get_cm().update_partial_channel_config(peer, &[channel], &update);
 }
 
 /// Adjusts LDK's limit on dust, for the gate.
@@ -95,23 +116,18 @@ where
         self.manager.get_cm().list_channels_with_counterparty(peer).into_iter()
     }
 
-    fn set(&self, peer: &PublicKey, channel: ChannelId, limit: MaxDustHTLCExposure) {
-        let update = ChannelConfigUpdate { max_dust_htlc_exposure_msat: Some(limit), ..Default::default() };
-        // Fails only if the channel has closed meanwhile.
-        let _ = self.manager.get_cm().update_partial_channel_config(peer, &[channel], &update);
-    }
-
     fn usual_msat(&self) -> u64 {
         u64::from(self.fees.get_est_sat_per_1000_weight(ConfirmationTarget::MaximumFeeEstimate)) * PER_FEE_RATE
     }
 
     fn follow_rate(&self, channel: &ChannelDetails) {
         let limit = match fee_room_msat(channel, channel.feerate_sat_per_1000_weight.unwrap_or(0)) {
+            _ if is_ours_without_anchors(channel) => OURS_WITHOUT_ANCHORS,
             0 => USUAL_LIMIT,
             room => MaxDustHTLCExposure::FixedLimitMsat((self.usual_msat() + room).min(HIGHEST_LIMIT_MSAT)),
         };
         if channel.config.is_some_and(|config| config.max_dust_htlc_exposure != limit) {
-            self.set(&channel.counterparty.node_id, channel.channel_id, limit);
+            set(self.manager.get_cm(), &channel.counterparty.node_id, channel.channel_id, limit);
         }
     }
 
@@ -156,7 +172,7 @@ where
             let small = incoming + outgoing.filter(|msat| *msat < SMALL_MSAT).sum::<u64>();
             self.usual_msat() + fee_room_msat(&details, feerate) + small
         };
-        self.set(peer, *channel, MaxDustHTLCExposure::FixedLimitMsat(limit.min(HIGHEST_LIMIT_MSAT)));
+        set(self.manager.get_cm(), peer, *channel, MaxDustHTLCExposure::FixedLimitMsat(limit.min(HIGHEST_LIMIT_MSAT)));
     }
 
     fn restore(&self, peer: &PublicKey) {

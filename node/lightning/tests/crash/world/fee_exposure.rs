@@ -7,6 +7,7 @@ use holdfast_lightning::channels::{
 use lightning::{
     ln::channel_state::{ChannelDetails, InboundHTLCDetails},
     routing::router::{PaymentParameters, RouteParameters},
+    types::features::ChannelTypeFeatures,
 };
 
 use super::World;
@@ -49,7 +50,7 @@ fn the_parts_of_one_payment_stay_below_the_limit() {
 fn a_rise_waits_whole_and_only_for_a_channel_that_it_would_take_beyond_the_limit() {
     let (_world, real) = World::with_one_channel();
     let limits = CloseLimits::default();
-    limits.expect_market_rate(200 * 250);
+    limits.expect_market_rates(200 * 250, 0);
     let next_rate = |channels: &[ChannelDetails]| limits.ceiling(channels).min(200 * 250) / 250;
     let (idle, busy) = (channel(&real, 100, 0, LARGE_SAT), channel(&real, 100, 60, LARGE_SAT));
     assert_eq!(next_rate(&[idle.clone(), channel(&real, 100, 40, LARGE_SAT)]), 200);
@@ -69,6 +70,40 @@ fn a_rise_waits_whole_and_only_for_a_channel_that_it_would_take_beyond_the_limit
     for other in [away, theirs, risen, drained] {
         assert_eq!(next_rate(&[idle.clone(), other]), 200);
     }
+}
+
+#[test]
+fn the_last_htlc_that_we_offer_leaves_room_for_four_that_cross_it() {
+    let (_world, real) = World::with_one_channel();
+    for incoming in 40..=51 {
+        let mut channel = channel(&real, 200, incoming, LARGE_SAT);
+        while sendable_msat(&channel, &CloseLimits::default()) > 0 {
+            add_htlc(&mut channel, LARGE_SAT * 1000);
+        }
+        let offered = channel.pending_outbound_htlcs.len() as u64;
+        assert!(offered == 0 || (281 + 43 * (incoming + offered + 4)) * 200 <= 500_000, "{offered} beside {incoming}");
+    }
+    assert!(sendable_msat(&channel(&real, 1000, 0, LARGE_SAT), &CloseLimits::default()) > 0);
+}
+
+#[test]
+fn without_anchors_large_dust_and_a_rise_stay_below_the_limit() {
+    let (_world, real) = World::with_one_channel();
+    let without_anchors = |sat_per_vb, incoming, sat| ChannelDetails {
+        channel_type: Some(ChannelTypeFeatures::only_static_remote_key()),
+        ..channel(&real, sat_per_vb, incoming, sat)
+    };
+    let limits = CloseLimits::default();
+    // At 400 sat/vB, an HTLC of 64,000 sat is dust, and the commitment has 181 vB.
+    let parts = u64::from(limits.most_parts(&without_anchors(400, 0, LARGE_SAT)));
+    assert!(parts > 0 && 181 * 400 + parts * 64_000 <= 500_000, "{parts} parts");
+
+    limits.expect_market_rates(0, 100 * 250);
+    let next_rate = |channel: ChannelDetails| limits.ceiling_without_anchors(&[channel]).min(100 * 250) / 250;
+    assert_eq!(next_rate(without_anchors(10, 60, 100_000)), 100);
+    assert_eq!(next_rate(without_anchors(10, 120, 100_000)), 10, "their outputs would cost too much");
+    assert_eq!(next_rate(without_anchors(10, 40, 15_000)), 10, "they would become dust");
+    assert_eq!(next_rate(channel(&real, 10, 120, 100_000)), 100, "it has anchors");
 }
 
 /// Returns a large channel that we have funded, in which the peer has offered this many HTLCs.

@@ -1,7 +1,10 @@
 //! Peers whose fee rates the signer would count as a loss. The node must decide before it signs them.
 
 use holdfast_chain::FeeReports;
-use holdfast_lightning::peers::gate::fee_rates::{FREE, HTLCS_WITHOUT_ANCHORS};
+use holdfast_lightning::{
+    channels::close_limits::CloseLimits,
+    peers::gate::fee_rates::{FREE, HTLCS_WITHOUT_ANCHORS},
+};
 use lightning::ln::{channel_state::ChannelDetails, types::ChannelId};
 
 use super::{CloseOrder, ENDS, OURS, World};
@@ -81,4 +84,28 @@ fn a_rate_beyond_the_signers_limit_and_the_market_is_never_signed() {
     world.peer_changes_rate(FREE + 10_000);
     assert!(world.channel_at(OURS, id).is_none());
     world.must_have_no_refusal();
+}
+
+/// Core Lightning stops a channel whose new rate makes more than 50,000 sat dust.
+#[test]
+fn our_rate_without_anchors_rises_only_while_it_makes_little_dust() {
+    for (htlcs, rises) in [(4, true), (6, false)] {
+        let mut world = World::with_anchors(false);
+        let channels = world.ours.manager.list_channels_with_counterparty(&world.peers[0].id);
+        let id = channels.into_iter().find(|channel| channel.is_outbound).unwrap().channel_id;
+        world.avoided = world.channels.keys().copied().filter(|other| *other != id.0).collect();
+        world.peers_hold = true;
+        (0..htlcs).for_each(|_| world.pay_to(OURS, ENDS[0], 10_000_000, 1, true));
+        world.quiesce();
+        assert_eq!(world.channel_at(OURS, id).unwrap().pending_outbound_htlcs.len(), htlcs);
+
+        // At 60 sat/vB, such an HTLC cannot pay for its claim.
+        let rates = vec![15_000];
+        world.around.fees.update(&FeeReports { next: rates.clone(), usual: rates, ..FeeReports::default() });
+        world.market.set(15_000);
+        world.ours.node.channels.tick(&CloseLimits::default());
+        world.quiesce();
+        assert_eq!(world.channel_at(OURS, id).unwrap().feerate_sat_per_1000_weight == Some(15_000), rises, "{htlcs}");
+        world.must_have_no_refusal();
+    }
 }
