@@ -43,6 +43,7 @@
 #   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks, stalls or none; writes a timeline
 #   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=80; as root
 #   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair; RESTARTS=30, THREADS=3
+#   make limits-test  drive channels with LND and Core Lightning to their limits; part of `make interop`; ONLY=lnd or cln, MINUTES=20, SEED=n
 #   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
 #   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; SEED=n; ONLY=name chooses some; one on each core, or JOBS=n at once
 #   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit; aws-test takes ONLY=new, failures or upgrade
@@ -340,10 +341,16 @@ gateway-test: system bitcoind build
 	HOLDFAST_ROUNDS=$(or $(ROUNDS),40) $(DEPLOYMENTS) --nocapture gateways::history::
 	$(INTEROP) gateway::
 
-.PHONY: interop
+.PHONY: interop limits-test
 interop: bitcoind build
 	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))
-	HOLDFAST_RESTARTS=$(RESTARTS) $(INTEROP) --skip comparison:: $(ONLY)
+	HOLDFAST_RESTARTS=$(RESTARTS) $(INTEROP) --skip comparison:: --skip limits:: $(ONLY)
+	$(if $(filter eclair,$(ONLY)),,$(MAKE) limits-test)
+
+limits-test: bitcoind build
+	$(if $(filter-out lnd cln,$(ONLY)),$(error ONLY must be lnd or cln))
+	HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_ROUNDS=$(or $(ROUNDS),3) HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),20))) \
+		$(INTEROP) limits::p7_a_busy_channel_with_$(ONLY)
 
 # The parts that start a node share one release build. With another list of programs, Cargo would compile the dependencies again.
 BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst %,--bin holdfast-%,node signer front gateway bench)

@@ -18,6 +18,7 @@ mod gateway;
 mod gossip;
 mod htlcs;
 mod kills;
+mod limits;
 mod new_channels;
 mod onchain;
 mod payments;

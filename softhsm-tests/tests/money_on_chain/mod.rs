@@ -11,7 +11,6 @@ mod ledger_cost;
 pub mod many_coins;
 mod random;
 mod reorganisations;
-mod seeds;
 mod send_once;
 pub mod taproot;
 mod wallet;

@@ -3,5 +3,6 @@
 
 mod channel_policy;
 mod connections;
+mod limits;
 mod onion_messages;
 mod tor;

@@ -9,10 +9,11 @@ use std::{
 use anyhow::{Context, Result, anyhow, ensure};
 use bitcoin::OutPoint;
 use holdfast_local::{Outcome, ports::Port, process::Launch, wait::unanswered};
+use holdfast_softhsm_tests::limits::View;
 use serde_json::{Value, json};
 
 use super::{
-    Channel, Daemon, Info, Peer, Site, bitcoind,
+    Busy, Channel, Daemon, Info, Peer, Site, bitcoind,
     json::{PATIENCE, first, list, number, text},
     on_path,
 };
@@ -188,6 +189,79 @@ impl Peer for Cln {
 
     fn complaints(&self) -> &'static [&'static str] {
         &["Received WARNING", "received WARNING", "Received WIRE_WARNING", "peer_in WIRE_ERROR", "Bad gossip order"]
+    }
+
+    fn busy(&self) -> Option<&dyn Busy> {
+        Some(self)
+    }
+}
+
+impl Busy for Cln {
+    fn open_private(&self, node_id: &str, capacity_sat: u64, sat_per_vb: u64) -> Result<()> {
+        // Its own estimate can lie just below the floor.
+        let rate = format!("{}perkb", sat_per_vb * 1000);
+        self.call("fundchannel", json!({"id": node_id, "amount": capacity_sat, "announce": false, "feerate": rate}))
+            .map(drop)
+    }
+
+    fn close_when_idle(&self, funding: OutPoint) -> Result<()> {
+        let all = self.call("listpeerchannels", json!({}))?;
+        let channel = list(&all["channels"]).iter().find(|channel| channel["funding_txid"] == funding.txid.to_string());
+        self.call("close", json!({"id": channel.context("no such channel")?["channel_id"]})).map(drop)
+    }
+
+    fn views(&self) -> Result<Vec<View>> {
+        let view = |channel: &Value| {
+            let (txid, vout) = (text(&channel["funding_txid"])?.parse()?, number(&channel["funding_outnum"])?);
+            Ok(View {
+                funding: OutPoint { txid, vout: vout.try_into()? },
+                is_usable: channel["peer_connected"] == true && channel["reestablished"] != false,
+                our_msat: number(&channel["total_msat"])? - number(&channel["to_us_msat"])?,
+                sendable_msat: number(&channel["spendable_msat"])?,
+            })
+        };
+        let all = self.call("listpeerchannels", json!({}))?;
+        list(&all["channels"]).iter().filter(|channel| channel["state"] == "CHANNELD_NORMAL").map(view).collect()
+    }
+
+    /// It holds no payment without a plugin. A burst still fills its 30 slots for a moment.
+    fn hold_invoice(&self, amount_msat: u64, _: [u8; 32]) -> Result<String> {
+        self.invoice(amount_msat)
+    }
+
+    fn release(&self, _: [u8; 32], _: bool) -> Result<()> {
+        Ok(())
+    }
+
+    fn has_claimed(&self, payment_hash: &str) -> Result<bool> {
+        Ok(self.received_msat(payment_hash)? > 0)
+    }
+
+    fn pay_whole(&self, invoice: &str) -> Result<Outcome> {
+        let bill = self.call("decode", json!({"string": invoice}))?;
+        let all = self.call("listpeerchannels", json!({"id": bill["payee"]}))?;
+        let open = list(&all["channels"]).iter().filter(|channel| channel["state"] == "CHANNELD_NORMAL");
+        let Some(channel) = open.max_by_key(|channel| channel["spendable_msat"].as_u64()) else {
+            return Ok(Outcome::Failed { reason: "no channel".into() });
+        };
+        let (hash, delay) = (&bill["payment_hash"], number(&bill["min_final_cltv_expiry"])? + 1);
+        let hop = json!({
+            "id": bill["payee"], "channel": channel["alias"]["local"], "amount_msat": bill["amount_msat"], "delay": delay
+        });
+        let payment = json!({"route": [hop], "payment_hash": hash, "payment_secret": bill["payment_secret"]});
+        let mut answer = self.answer("sendpay", payment)?;
+        if answer["error"].is_null() {
+            answer = self.answer("waitsendpay", json!({"payment_hash": hash}))?;
+        }
+        Ok(match answer["error"].is_null() {
+            true => Outcome::Succeeded { fee_msat: 0 },
+            false => Outcome::Failed { reason: answer["error"].to_string() },
+        })
+    }
+
+    /// Its buffer of twice the rate pays for that many.
+    fn tolerated_crossings(&self) -> usize {
+        8
     }
 }
 

@@ -1,12 +1,17 @@
 //! LND, through its REST API.
 
 use anyhow::{Context, Result, anyhow};
-use bitcoin::{OutPoint, Txid};
+use base64::{Engine, prelude::BASE64_STANDARD};
+use bitcoin::{
+    OutPoint, Txid,
+    hashes::{Hash, sha256},
+};
 use holdfast_local::{Outcome, ports::Port, process::Launch, wait::unanswered};
+use holdfast_softhsm_tests::limits::View;
 use serde_json::{Value, json};
 
 use super::{
-    Channel, Daemon, Info, Peer, Site,
+    Busy, Channel, Daemon, Info, Peer, Site,
     json::{http, list, number, text},
 };
 
@@ -36,6 +41,23 @@ impl Lnd {
         );
         let launch = Launch::new(&site.program, [format!("--lnddir={}", site.home.display())]);
         Ok(Self { daemon: Daemon::new(site, launch, port, "lnd.conf", settings)?, rest, _grpc: grpc })
+    }
+
+    fn pay_in_parts(&self, invoice: &str, most_parts: u32) -> Result<Outcome> {
+        let request = json!({
+            "payment_request": invoice, "timeout_seconds": 60, "fee_limit_sat": 1000, "no_inflight_updates": true,
+            "max_parts": most_parts
+        });
+        let answer = self.post("/v2/router/send", request)?;
+        if answer["result"]["status"] == "SUCCEEDED" {
+            return Ok(Outcome::Succeeded { fee_msat: number(&answer["result"]["fee_msat"])? });
+        }
+        // Or it would avoid the route for an hour.
+        self.post("/v2/router/mc/reset", json!({}))?;
+        if answer["result"]["status"] != "FAILED" {
+            return Err(unanswered(anyhow!("the payment has not ended: {answer}")));
+        }
+        Ok(Outcome::Failed { reason: answer["result"].to_string() })
     }
 
     fn get(&self, path: &str) -> Result<Value> {
@@ -125,19 +147,7 @@ impl Peer for Lnd {
     }
 
     fn pay(&self, invoice: &str) -> Result<Outcome> {
-        let request = json!({
-            "payment_request": invoice, "timeout_seconds": 60, "fee_limit_sat": 1000, "no_inflight_updates": true
-        });
-        let answer = self.post("/v2/router/send", request)?;
-        if answer["result"]["status"] == "SUCCEEDED" {
-            return Ok(Outcome::Succeeded { fee_msat: number(&answer["result"]["fee_msat"])? });
-        }
-        // Or it would avoid the route for an hour.
-        self.post("/v2/router/mc/reset", json!({}))?;
-        if answer["result"]["status"] != "FAILED" {
-            return Err(unanswered(anyhow!("the payment has not ended: {answer}")));
-        }
-        Ok(Outcome::Failed { reason: answer["result"].to_string() })
+        self.pay_in_parts(invoice, 16)
     }
 
     fn most_htlcs(&self) -> &'static str {
@@ -151,5 +161,72 @@ impl Peer for Lnd {
 
     fn complaints(&self) -> &'static [&'static str] {
         &["Received Warning(", "Received Error("]
+    }
+
+    fn busy(&self) -> Option<&dyn Busy> {
+        Some(self)
+    }
+}
+
+impl Busy for Lnd {
+    fn open_private(&self, node_id: &str, capacity_sat: u64, sat_per_vb: u64) -> Result<()> {
+        let request = json!({
+            "node_pubkey_string": node_id, "local_funding_amount": capacity_sat, "private": true, "sat_per_vbyte": sat_per_vb
+        });
+        self.post("/v1/channels", request).map(drop)
+    }
+
+    fn close_when_idle(&self, OutPoint { txid, vout }: OutPoint) -> Result<()> {
+        http(&self.rest, &format!("DELETE /v1/channels/{txid}/{vout}?target_conf=6&no_wait=true"), "", "").map(drop)
+    }
+
+    fn views(&self) -> Result<Vec<View>> {
+        let view = |channel: &Value| {
+            let (its_sat, is_funder) = (number(&channel["local_balance"])?, channel["initiator"] == true);
+            let our_sat =
+                if is_funder { number(&channel["remote_balance"])? } else { number(&channel["capacity"])? - its_sat };
+            // As the funder, it keeps the fee of two more HTLCs at twice the rate. Its balance lacks the present fee.
+            let weight = number(&channel["commit_weight"])?.max(1124) + 2 * 172;
+            let buffer_sat = (2 * weight * number(&channel["fee_per_kw"])?).div_ceil(1000);
+            let kept_sat = if is_funder { buffer_sat.saturating_sub(number(&channel["commit_fee"])?) } else { 0 };
+            let reserve_sat = number(&channel["local_constraints"]["chan_reserve_sat"])?;
+            Ok(View {
+                funding: text(&channel["channel_point"])?.parse()?,
+                is_usable: channel["active"] == true,
+                our_msat: our_sat * 1000,
+                sendable_msat: its_sat.saturating_sub(reserve_sat + kept_sat) * 1000,
+            })
+        };
+        list(&self.get("/v1/channels")?["channels"]).iter().map(view).collect()
+    }
+
+    fn hold_invoice(&self, amount_msat: u64, hash: [u8; 32]) -> Result<String> {
+        let request = json!({"value_msat": amount_msat, "hash": BASE64_STANDARD.encode(hash)});
+        text(&self.post("/v2/invoices/hodl", request)?["payment_request"])
+    }
+
+    fn release(&self, preimage: [u8; 32], claims: bool) -> Result<()> {
+        let hash = sha256::Hash::hash(&preimage);
+        if self.get(&format!("/v1/invoice/{hash}"))?["state"] != "ACCEPTED" {
+            return Ok(());
+        }
+        match claims {
+            true => self.post("/v2/invoices/settle", json!({"preimage": BASE64_STANDARD.encode(preimage)})),
+            false => self.post("/v2/invoices/cancel", json!({"payment_hash": BASE64_STANDARD.encode(hash)})),
+        }
+        .map(drop)
+    }
+
+    fn has_claimed(&self, payment_hash: &str) -> Result<bool> {
+        Ok(self.get(&format!("/v1/invoice/{payment_hash}"))?["state"] == "SETTLED")
+    }
+
+    fn pay_whole(&self, invoice: &str) -> Result<Outcome> {
+        self.pay_in_parts(invoice, 1)
+    }
+
+    /// Its buffer of twice the rate pays for that many.
+    fn tolerated_crossings(&self) -> usize {
+        8
     }
 }

@@ -20,6 +20,7 @@ use holdfast_local::{
     ports::Port,
     process::{Launch, Process},
 };
+use holdfast_softhsm_tests::limits::View;
 use rustix::process::Signal;
 
 /// All calls block. Node ids and payment hashes are in hex, and short channel ids are `BLOCKxTXxOUT`.
@@ -84,6 +85,33 @@ pub trait Peer: Send + Sync {
 
     /// Its log has one of these when we have warned it, or have sent something that it dislikes.
     fn complaints(&self) -> &'static [&'static str];
+
+    fn busy(&self) -> Option<&dyn Busy> {
+        None
+    }
+}
+
+/// What the generator of [limits](crate::limits) needs beyond a [`Peer`]. Its [`Partner`] explains each call.
+///
+/// [`Partner`]: holdfast_softhsm_tests::limits::Partner
+pub trait Busy {
+    fn open_private(&self, node_id: &str, capacity_sat: u64, sat_per_vb: u64) -> Result<()>;
+
+    /// Closes cooperatively, as soon as the channel's HTLCs have ended.
+    fn close_when_idle(&self, funding: OutPoint) -> Result<()>;
+
+    fn views(&self) -> Result<Vec<View>>;
+
+    fn hold_invoice(&self, amount_msat: u64, hash: [u8; 32]) -> Result<String>;
+
+    fn release(&self, preimage: [u8; 32], claims: bool) -> Result<()>;
+
+    fn has_claimed(&self, payment_hash: &str) -> Result<bool>;
+
+    /// Like [`Peer::pay`], in one part.
+    fn pay_whole(&self, invoice: &str) -> Result<Outcome>;
+
+    fn tolerated_crossings(&self) -> usize;
 }
 
 #[derive(Debug)]
@@ -187,6 +215,10 @@ impl Daemon {
     /// `host:port` for Lightning peers.
     pub fn address(&self) -> String {
         self.port.address().to_string()
+    }
+
+    pub fn port(&self) -> u16 {
+        self.port.number()
     }
 
     /// Sets the lines that follow its usual settings, from its next start on.

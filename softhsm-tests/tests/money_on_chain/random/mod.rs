@@ -14,10 +14,10 @@ use std::{process::Output, time::Instant};
 
 use anyhow::Result;
 use holdfast_local::Counterparty;
-use holdfast_softhsm_tests::Scene;
+use holdfast_softhsm_tests::{Scene, seeds};
 
 use self::judge::Judge;
-use super::{many_coins::deposit_many, seeds::for_each_seed};
+use super::many_coins::deposit_many;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -71,7 +71,7 @@ const EVENTS: [Step; 3] = [Step::Mine, Step::Reorganise, Step::TakeOver];
 
 #[test]
 fn the_ledger_agrees_with_bitcoind_and_the_peers_after_every_step_of_a_random_history() {
-    for_each_seed("ledger", run);
+    seeds::for_each_seed("ledger", run);
 }
 
 async fn run(seed: u64, rounds: u64) -> usize {
@@ -160,7 +160,7 @@ impl History<'_> {
     }
 
     fn tell(&self, what: &str) {
-        super::seeds::tell(self.began, what);
+        seeds::tell(self.began, what);
     }
 
     fn pick(&mut self, steps: &[Step]) -> Step {

@@ -18,11 +18,12 @@ pub mod tap;
 
 use std::{collections::BTreeMap, sync::Mutex};
 
+use holdfast_softhsm_tests::seeds::for_each_seed;
+
 use self::{
     player::play,
     steps::{BTC, Call, Fault, Moment, Payment, Rate, Step},
 };
-use super::seeds::for_each_seed;
 
 #[test]
 fn p2_random_withdrawals_are_refused_at_no_cost_or_paid_once() {

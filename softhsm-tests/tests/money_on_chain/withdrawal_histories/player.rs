@@ -7,7 +7,7 @@ use bitcoin::{Address, Amount, OutPoint, Txid, consensus::encode::serialize_hex}
 use futures::future::{Either, select, try_join, try_join_all};
 use holdfast_local::{Deployment, Probe, market::miner, programs::Programs, wait::wait_for};
 use holdfast_proto::{absence::LONG_BLOCKS, node::v1};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, seeds};
 
 use super::{
     clients::{Answer, Clients, Request},
@@ -19,7 +19,6 @@ use super::{
     steps::{Call, Fault, Moment, Rate, Step},
     tap::Tap,
 };
-use crate::money_on_chain::seeds;
 
 /// Plays a history on a wallet with these coins. It goes on after a finding, and panics with all of them at the end.
 /// Returns the rare events that it has met.

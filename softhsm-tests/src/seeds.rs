@@ -1,4 +1,4 @@
-//! Plays one random history in CI, and many under `make histories`.
+//! Plays one random history in CI, and many under `make histories` and `make interop`.
 
 use std::{
     cell::RefCell,
