@@ -21,15 +21,8 @@ use lightning::{
         IntroductionNode, NodeIdLookUp,
         payment::{BlindedPaymentPath, ReceiveTlvs},
     },
-    ln::{
-        channel_state::ChannelDetails,
-        channelmanager::{MIN_FINAL_CLTV_EXPIRY_DELTA, PaymentId},
-        msgs::UpdateFailHTLC,
-    },
-    routing::{
-        router::{DefaultRouter, InFlightHtlcs, Path, Payee, Route, RouteHop, RouteParameters, Router},
-        scoring::FixedPenaltyScorer,
-    },
+    ln::{channel_state::ChannelDetails, channelmanager::PaymentId, msgs::UpdateFailHTLC},
+    routing::router::{InFlightHtlcs, Path, Payee, Route, RouteHop, RouteParameters, Router},
     sign::EntropySource,
     types::{
         features::{ChannelFeatures, NodeFeatures},
@@ -38,7 +31,7 @@ use lightning::{
     util::ser::{Readable, Writeable},
 };
 
-use super::{routes::ASKED_CLTV_DELTA, setbacks::Setbacks};
+use super::{log_pause::LogPause, payment_paths::hops_to_us, routes::ASKED_CLTV_DELTA, setbacks::Setbacks};
 use crate::{
     channels::{
         close_limits::CloseLimits,
@@ -47,7 +40,6 @@ use crate::{
     },
     clock::unix_now,
     ldk::Graph,
-    logger::TracingLogger,
 };
 
 thread_local! {
@@ -79,7 +71,7 @@ pub enum Choice {
 }
 
 pub struct PaymentRouter {
-    pub(crate) graph: Arc<Graph>,
+    pub graph: Arc<Graph>,
     pub(crate) policy: RoutingPolicy,
     pub(crate) setbacks: Setbacks,
     pub(crate) close_limits: Arc<CloseLimits>,
@@ -88,6 +80,7 @@ pub struct PaymentRouter {
     pathfinder: Mutex<Pathfinder>,
     /// As the pathfinder has them, whose lock a search holds for long.
     avoided: RwLock<BTreeSet<PublicKey>>,
+    no_path_log: LogPause,
 }
 
 impl PaymentRouter {
@@ -102,6 +95,7 @@ impl PaymentRouter {
             small: SmallPayments::default(),
             keys,
             pathfinder: Mutex::new(Pathfinder::new(memory, avoided)),
+            no_path_log: LogPause::default(),
         }
     }
 
@@ -284,26 +278,25 @@ impl Router for PaymentRouter {
     fn create_blinded_payment_paths<T: Signing + Verification>(
         &self,
         recipient: PublicKey,
-        mut first_hops: Vec<ChannelDetails>,
+        first_hops: Vec<ChannelDetails>,
         tlvs: ReceiveTlvs,
         amount_msat: Option<u64>,
         secp: &Secp256k1<T>,
     ) -> Result<Vec<BlindedPaymentPath>, ()> {
-        first_hops.retain(|channel| !self.avoids(&channel.counterparty.node_id));
-        // LDK takes the first three, so a stranger's small channels must not come first.
-        first_hops.sort_by_key(|channel| std::cmp::Reverse(channel.inbound_capacity_msat));
-        let no_scores = Mutex::new(FixedPenaltyScorer::with_penalty(0));
-        let ldk = DefaultRouter::new(self.graph.clone(), Arc::new(TracingLogger), self.keys.clone(), &no_scores, ());
-        let through = |hops| ldk.create_blinded_payment_paths(recipient, hops, tlvs.clone(), amount_msat, secp);
-        // LDK takes an unannounced peer only if it is the only one, which a stranger's channel would end.
-        let mut paths = through(first_hops.clone()).or_else(|()| {
-            let alone = first_hops.into_iter().filter_map(|hop| through(vec![hop]).ok());
-            Some(alone.flatten().take(3).collect::<Vec<_>>()).filter(|paths| !paths.is_empty()).ok_or(())
-        })?;
-        for info in paths.iter_mut().map(|path| &mut path.payinfo) {
-            // LDK has asked for its minimum. The hops' encrypted data does not depend on that.
-            info.cltv_expiry_delta =
-                info.cltv_expiry_delta.saturating_add(ASKED_CLTV_DELTA - MIN_FINAL_CLTV_EXPIRY_DELTA);
+        let max_cltv_expiry = tlvs.tlvs().payment_constraints.max_cltv_expiry;
+        let blind = |hops: &Vec<_>| {
+            BlindedPaymentPath::new(hops, recipient, tlvs.clone(), u64::MAX, ASKED_CLTV_DELTA, &*self.keys, secp).ok()
+        };
+        let ways = hops_to_us(&first_hops, amount_msat, max_cltv_expiry, self, recipient);
+        let paths: Vec<_> = ways.iter().filter_map(blind).collect();
+        if paths.is_empty() {
+            if self.no_path_log.is_due() {
+                tracing::warn!(
+                    "cannot make a BOLT 12 invoice: the node has no public channel, and no usable one with a peer that \
+                     forwards blinded payments"
+                );
+            }
+            return Err(());
         }
         Ok(paths)
     }

@@ -22,6 +22,7 @@ mod losses;
 mod lost_invoices;
 mod lost_payments;
 mod operators;
+mod payment_paths;
 mod peer_errors;
 mod poisoned;
 mod private_channels;

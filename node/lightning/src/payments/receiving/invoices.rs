@@ -13,11 +13,7 @@ use lightning::{
 use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
 use zeroize::Zeroizing;
 
-use super::{
-    Receiving,
-    hints::{parse_hop, route_hints},
-    holds::MARGIN_BLOCKS,
-};
+use super::{Receiving, holds::MARGIN_BLOCKS};
 use crate::{
     calls::{
         self,
@@ -27,7 +23,10 @@ use crate::{
     },
     clock::since_epoch,
     commit::queue::CommitLock,
-    gossip::routes::ASKED_CLTV_DELTA,
+    gossip::{
+        hints::{parse_hop, route_hints},
+        routes::ASKED_CLTV_DELTA,
+    },
     payments::{bolt11::Draft, expiry::Expired, records::invoice_message},
 };
 

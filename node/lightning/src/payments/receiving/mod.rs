@@ -4,7 +4,6 @@
 
 pub mod arrivals;
 pub mod fresh_claims;
-pub(super) mod hints;
 pub mod holds;
 mod invoices;
 pub mod lost;

@@ -23,7 +23,7 @@ use super::{
 use crate::{
     calls::{limits, parse},
     channels::outbound::sendable_msat,
-    payments::receiving::hints,
+    gossip::hints,
 };
 
 /// A channel of a route, and the HTLC on it.

@@ -13,8 +13,7 @@ use lightning_invoice::RouteHint;
 
 use crate::{
     calls::{limits, parse},
-    gossip::routes::FINAL_CLTV_DELTA,
-    payments::receiving::hints,
+    gossip::{hints, routes::FINAL_CLTV_DELTA},
 };
 
 /// The size of an onion.

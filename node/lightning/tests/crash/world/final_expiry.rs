@@ -1,17 +1,13 @@
 //! How many blocks our invoices and offers ask for, and how many the node accepts.
 
-use bitcoin::{hashes::Hash, secp256k1::Secp256k1};
+use bitcoin::hashes::Hash;
 use holdfast_proto::node::v1;
 use lightning::{
-    blinded_path::payment::{Bolt12RefundContext, PaymentConstraints, PaymentContext, UnauthenticatedReceiveTlvs},
     ln::{
         channel_state::CounterpartyForwardingInfo,
         channelmanager::{PaymentId, RecipientOnionFields},
     },
-    offers::nonce::Nonce,
-    routing::router::Router,
-    sign::NodeSigner,
-    types::payment::{PaymentHash, PaymentSecret},
+    types::payment::PaymentHash,
 };
 use lightning_invoice::Bolt11Invoice;
 
@@ -39,16 +35,7 @@ fn the_paths_of_an_offer_ask_for_a_day_beyond_the_peers_own_blocks() {
         fee_proportional_millionths: 0,
         cltv_expiry_delta: PEERS_BLOCKS,
     });
-    let keys = &world.ours.keys.remote;
-    let tlvs = UnauthenticatedReceiveTlvs {
-        payment_secret: PaymentSecret([1; 32]),
-        payment_constraints: PaymentConstraints { max_cltv_expiry: 10_000, htlc_minimum_msat: 1 },
-        payment_context: PaymentContext::Bolt12Refund(Bolt12RefundContext {}),
-    };
-    let tlvs = tlvs.authenticate(Nonce::from_entropy_source(&**keys), &keys.get_expanded_key());
-    let router = &world.ours.node.payments.sending.accepted.router;
-    let paths = router.create_blinded_payment_paths(world.ours.id, vec![channel], tlvs, None, &Secp256k1::new());
-    let [path] = &paths.unwrap()[..] else { panic!("one channel gives one path") };
+    let [path] = &world.payment_paths(&[channel], None)[..] else { panic!("one channel gives one path") };
     let peers = u16::try_from(path.blinded_hops().len() - 1).unwrap();
     assert_eq!(path.payinfo.cltv_expiry_delta, peers * PEERS_BLOCKS + 144);
 }

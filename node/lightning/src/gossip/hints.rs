@@ -7,7 +7,8 @@ use holdfast_proto::{error::Error, node::v1, scid};
 use lightning::ln::channel_state::ChannelDetails;
 use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
 
-use crate::{calls::parse, gossip::graph, ldk::Router};
+use super::graph;
+use crate::{calls::parse, ldk::Router};
 
 /// More would make the invoice too long for a QR code.
 const MAX_HINTS: usize = 3;
@@ -50,6 +51,11 @@ pub fn through(channel: &ChannelDetails) -> Option<RouteHint> {
     Some(RouteHint(vec![Candidate::of(channel)?.hop]))
 }
 
+/// Whether payers have the channel in their graphs.
+pub fn is_known(channel: &ChannelDetails) -> bool {
+    channel.is_announced && channel.confirmations >= Some(KNOWN_DEPTH)
+}
+
 /// A channel through which a payment could arrive.
 struct Candidate {
     hop: RouteHintHop,
@@ -82,7 +88,7 @@ impl Candidate {
             inbound_msat: channel.inbound_capacity_msat,
             is_usable: channel.is_usable,
             is_public: channel.is_announced,
-            is_known: channel.is_announced && channel.confirmations >= Some(KNOWN_DEPTH),
+            is_known: is_known(channel),
             is_reachable: false,
             is_opened_by_us: channel.is_outbound,
         })
