@@ -1,12 +1,15 @@
-//! Chooses the blinded paths through which onion messages reach us.
+//! Chooses the ways of our onion messages, and the blinded paths through which others' messages reach us.
 //!
-//! LDK's paths begin at the node itself as soon as it has a public channel. Senders connect to the beginning of a path,
-//! so if the node announces no address, only its peers can use them. A private node's paths begin at the peer with the most
+//! LDK dials the first node of a path, but LND drops the messages of a peer without a channel. So ours go along channels
+//! first, and only a repeat or a message without such a way is dialled.
+//!
+//! LDK's paths begin at the node itself as soon as it has a public channel. Many senders dial the beginning of a path,
+//! so if the node announces no address, they cannot use it. A private node's paths begin at the peer with the most
 //! public channels, so a stranger could open a channel to us and take all of them.
 
 use std::{
     cell::Cell,
-    collections::HashMap,
+    collections::{HashMap, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -23,14 +26,20 @@ use lightning::{
     sign::ReceiveAuthKey,
 };
 
+use super::{
+    log_pause::LogPause,
+    message_turns::next_turn,
+    message_ways::{NoWay, Search},
+};
 use crate::ldk::{Graph, Logger};
 
-/// LDK's router. If strangers cannot connect to the node, a path through its oldest peer comes first.
+/// Sends onion messages along channels. If strangers cannot connect to the node, a path through its oldest peer comes first.
 pub struct ReachableRouter {
     graph: Arc<Graph>,
     keys: Arc<RemoteKeys>,
     ldk: DefaultMessageRouter<Arc<Graph>, Logger, Arc<RemoteKeys>>,
     channels: Mutex<OurChannels>,
+    no_way_log: LogPause,
 }
 
 /// What LDK does not tell a router.
@@ -38,6 +47,8 @@ pub struct ReachableRouter {
 struct OurChannels {
     /// The confirmations of each peer's oldest channel.
     ages: HashMap<PublicKey, u32>,
+    /// The peers with a channel that has finished opening.
+    open: HashSet<PublicKey>,
     /// The peer of each public channel. With a private one here, a stranger's reply path could probe for it.
     peers: HashMap<u64, PublicKey>,
 }
@@ -52,6 +63,33 @@ impl OurChannels {
             None => path,
         }
     }
+
+    /// Returns those of the connected `peers` that have a channel, and whether it is open.
+    fn exits(&self, peers: &[PublicKey]) -> HashMap<NodeId, bool> {
+        let with_channel = peers.iter().filter(|peer| self.ages.contains_key(peer));
+        with_channel.map(|peer| (NodeId::from_pubkey(peer), self.open.contains(peer))).collect()
+    }
+}
+
+/// The node that a message must reach first, unless a channel that we do not know names it.
+fn first_node(to: &Destination) -> Option<PublicKey> {
+    match to {
+        Destination::Node(node) => Some(*node),
+        Destination::BlindedPath(path) => match path.introduction_node() {
+            IntroductionNode::NodeId(node) => Some(*node),
+            IntroductionNode::DirectedShortChannelId(..) => None,
+        },
+    }
+}
+
+/// Returns the shortest way along channels. From the second turn on, a detour follows if there is one.
+fn along_channels(search: &Search<'_>, turn: usize) -> Result<Vec<Vec<PublicKey>>, NoWay> {
+    let mut ways = vec![search.way(&[])?];
+    if turn > 0 {
+        ways.push(search.way(&ways[0])?);
+        ways.dedup();
+    }
+    Ok(ways)
 }
 
 fn beginning_at(first: PublicKey, path: &BlindedMessagePath) -> BlindedMessagePath {
@@ -60,7 +98,8 @@ fn beginning_at(first: PublicKey, path: &BlindedMessagePath) -> BlindedMessagePa
 
 impl ReachableRouter {
     pub fn new(graph: Arc<Graph>, keys: Arc<RemoteKeys>) -> Self {
-        Self { ldk: DefaultMessageRouter::new(graph.clone(), keys.clone()), graph, keys, channels: Mutex::default() }
+        let ldk = DefaultMessageRouter::new(graph.clone(), keys.clone());
+        Self { ldk, graph, keys, channels: Mutex::default(), no_way_log: LogPause::default() }
     }
 
     pub fn learn_channels(&self, channels: &[ChannelDetails]) {
@@ -69,6 +108,7 @@ impl ReachableRouter {
             let peer = channel.counterparty.node_id;
             let age = ours.ages.entry(peer).or_default();
             *age = channel.confirmations.unwrap_or(0).max(*age);
+            ours.open.extend(channel.is_channel_ready.then_some(peer));
             ours.peers.extend(channel.short_channel_id.filter(|_| channel.is_announced).map(|scid| (scid, peer)));
         }
         *self.channels() = ours;
@@ -120,11 +160,42 @@ fn entry(
 
 impl MessageRouter for ReachableRouter {
     fn find_path(&self, sender: PublicKey, peers: Vec<PublicKey>, to: Destination) -> Result<OnionMessagePath, ()> {
-        let to = match to {
+        let turn = next_turn();
+        let mut to = match to {
             Destination::BlindedPath(path) => Destination::BlindedPath(self.channels().resolve(&sender, path)),
             node @ Destination::Node(_) => node,
         };
-        self.ldk.find_path(sender, peers, to)
+        to.resolve(&self.graph.read_only());
+        let Some(first) = first_node(&to) else {
+            if self.no_way_log.is_due() {
+                tracing::info!("dropped an onion message: its path begins at a channel that the graph does not have");
+            }
+            return Err(());
+        };
+        let exits = self.channels().exits(&peers);
+        let ends_there = !matches!(&to, Destination::BlindedPath(path) if path.blinded_hops().len() > 1);
+        let is_near = first == sender || exits.contains_key(&first.into()) || (ends_there && peers.contains(&first));
+        let direct = self.ldk.find_path(sender, peers, to.clone());
+        if is_near {
+            return direct;
+        }
+
+        let graph = self.graph.read_only();
+        let search = Search { graph: &graph, us: sender.into(), exits, to: first.into() };
+        let ways = match along_channels(&search, turn) {
+            Ok(ways) => ways,
+            Err(why) => {
+                if self.no_way_log.is_due() {
+                    let instead = if direct.is_ok() { "trying a direct connection" } else { "dropping it" };
+                    tracing::info!(node_id = %first, "an onion message has no way along channels, because {why}: {instead}");
+                }
+                return direct;
+            }
+        };
+        let path =
+            |hops| OnionMessagePath { intermediate_nodes: hops, destination: to.clone(), first_node_addresses: vec![] };
+        let mut paths: Vec<_> = ways.into_iter().map(path).chain(direct).collect();
+        Ok(paths.swap_remove(turn % paths.len()))
     }
 
     fn create_blinded_paths<T: Signing + Verification>(
@@ -141,6 +212,8 @@ impl MessageRouter for ReachableRouter {
             let hops = [MessageForwardNode { node_id, short_channel_id: None }];
             BlindedMessagePath::new(&hops, us, key, context.clone(), &*self.keys, secp)
         });
+        // LND looks a next hop's channel up in its graph, which need not have a private channel's alias.
+        let peers = peers.into_iter().map(|peer| MessageForwardNode { short_channel_id: None, ..peer }).collect();
         let others = self.ldk.create_blinded_paths(us, key, context, peers, secp).unwrap_or_default();
         let mut others: Vec<_> = others.into_iter().map(|path| self.by_node_id(path)).collect();
         let taken = through_peer.as_ref().map(BlindedMessagePath::introduction_node);

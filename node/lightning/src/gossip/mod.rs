@@ -11,6 +11,8 @@ pub(crate) mod hints;
 pub mod intake;
 mod log_pause;
 pub mod message_router;
+pub mod message_turns;
+mod message_ways;
 mod payment_paths;
 pub mod payment_router;
 pub mod rapid_sync;

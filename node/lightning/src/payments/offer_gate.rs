@@ -19,7 +19,7 @@ use lightning::{
 
 use crate::{
     commit::{kv::BufferedKv, stored},
-    ldk::ChannelManager,
+    ldk::{ChannelManager, MessageRouter},
 };
 
 const NAMESPACE: &str = "disabled-offers";
@@ -85,11 +85,17 @@ impl KnownOffers {
 pub struct OfferGate {
     manager: Arc<ChannelManager>,
     offers: Arc<KnownOffers>,
+    router: Arc<MessageRouter>,
 }
 
 impl OfferGate {
-    pub fn new(manager: Arc<ChannelManager>, offers: Arc<KnownOffers>) -> Self {
-        Self { manager, offers }
+    pub fn new(manager: Arc<ChannelManager>, offers: Arc<KnownOffers>, router: Arc<MessageRouter>) -> Self {
+        Self { manager, offers, router }
+    }
+
+    /// A message may need a channel that has opened since the router last heard of our channels.
+    fn before_sending(&self) {
+        self.router.learn_channels(&self.manager.list_channels());
     }
 }
 
@@ -104,12 +110,17 @@ impl OffersMessageHandler for OfferGate {
             && request.issuer_signing_pubkey().is_some_and(|key| self.offers.is_disabled_key(&key))
         {
             let error = InvoiceError::from_string("the offer is no longer valid".into());
+            self.before_sending();
             return responder.map(|responder| (OffersMessage::InvoiceError(error), responder.respond()));
         }
-        self.manager.handle_message(message, context, responder)
+        self.manager.handle_message(message, context, responder).inspect(|_| self.before_sending())
     }
 
     fn release_pending_messages(&self) -> Vec<(OffersMessage, MessageSendInstructions)> {
-        self.manager.release_pending_messages()
+        let messages = self.manager.release_pending_messages();
+        if !messages.is_empty() {
+            self.before_sending();
+        }
+        messages
     }
 }

@@ -21,6 +21,7 @@ mod links;
 mod losses;
 mod lost_invoices;
 mod lost_payments;
+mod message_ways;
 mod operators;
 mod payment_paths;
 mod peer_errors;

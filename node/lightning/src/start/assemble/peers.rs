@@ -18,7 +18,7 @@ use zeroize::Zeroize;
 
 use super::common::Common;
 use crate::{
-    gossip::{funding::FundingOutputs, intake::Intake},
+    gossip::{funding::FundingOutputs, intake::Intake, message_turns::Turns},
     payments::offer_gate::OfferGate,
     peers::{
         dialer::Dialer,
@@ -135,7 +135,7 @@ fn onion_messenger(core: &Core) -> Arc<OnionMessenger> {
         logger.clone(),
         Arc::new(NextNode(manager.clone())),
         routing.message_router.clone(),
-        Arc::new(OfferGate::new(manager.clone(), memory.offers.clone())),
+        Arc::new(Turns::new(OfferGate::new(manager.clone(), memory.offers.clone(), routing.message_router.clone()))),
         manager.clone(),
         IgnoringMessageHandler {},
         IgnoringMessageHandler {},

@@ -72,7 +72,7 @@ fn a_reply_path_may_name_its_first_node_only_by_a_public_channel_of_ours() {
 }
 
 impl World {
-    fn path(&self, hops: &[MessageForwardNode], to: PublicKey) -> BlindedMessagePath {
+    pub(super) fn path(&self, hops: &[MessageForwardNode], to: PublicKey) -> BlindedMessagePath {
         let context = MessageContext::Custom(Vec::new());
         BlindedMessagePath::new(hops, to, ReceiveAuthKey([1; 32]), context, &*self.peers[0].keys, &Secp256k1::new())
     }

@@ -1,0 +1,101 @@
+//! Counts the repeats of each request for an invoice, so that a repeat and its answer take another way.
+//!
+//! LDK does not tell a router which message it routes. But it asks for a way right after a handler has given it the
+//! message, on the same thread. So [`Turns`] wraps the handler, and leaves a number for [`next_turn`].
+
+use std::{
+    cell::RefCell,
+    collections::{HashSet, VecDeque},
+    sync::{Mutex, PoisonError},
+};
+
+use bitcoin::secp256k1::schnorr::Signature;
+use lightning::{
+    blinded_path::message::OffersContext,
+    onion_message::{
+        messenger::{MessageSendInstructions, Responder, ResponseInstruction},
+        offers::{OffersMessage, OffersMessageHandler},
+    },
+};
+
+/// How many requests are remembered in each direction. The repeat of a forgotten one takes the first way again.
+const REMEMBERED: usize = 1024;
+
+thread_local! {
+    /// The turns of the messages that LDK routes next.
+    static TURNS: RefCell<VecDeque<usize>> = const { RefCell::new(VecDeque::new()) };
+}
+
+/// Says which of its ways the message that LDK is routing shall take. The best way has the number 0.
+pub fn next_turn() -> usize {
+    TURNS.with_borrow_mut(VecDeque::pop_front).unwrap_or(0)
+}
+
+/// A handler of messages about offers, whose messages get their turns.
+pub struct Turns<H> {
+    handler: H,
+    sent: Requests,
+    received: Requests,
+}
+
+impl<H> Turns<H> {
+    pub fn new(handler: H) -> Self {
+        Self { handler, sent: Requests::default(), received: Requests::default() }
+    }
+}
+
+impl<H: OffersMessageHandler> OffersMessageHandler for Turns<H> {
+    fn handle_message(
+        &self,
+        message: OffersMessage,
+        context: Option<OffersContext>,
+        responder: Option<Responder>,
+    ) -> Option<(OffersMessage, ResponseInstruction)> {
+        let request = signature(&message);
+        let answer = self.handler.handle_message(message, context, responder)?;
+        TURNS.set(request.map(|request| self.received.count(request)).into_iter().collect());
+        Some(answer)
+    }
+
+    fn release_pending_messages(&self) -> Vec<(OffersMessage, MessageSendInstructions)> {
+        let pending = self.handler.release_pending_messages();
+        // LDK releases a copy of a request for each pair of a path and a reply path. Together they are one attempt.
+        let mut repeated: HashSet<_> = pending.iter().filter_map(|(message, _)| signature(message)).collect();
+        repeated.retain(|request| self.sent.count(*request) > 0);
+        let (mut turns, mut messages) = (VecDeque::new(), Vec::new());
+        for message in pending {
+            // LDK repeats a request only once, so the repeat takes both other ways.
+            let is_repeat = signature(&message.0).is_some_and(|request| repeated.contains(&request));
+            for turn in if is_repeat { 1..3 } else { 0..1 } {
+                turns.push_back(turn);
+                messages.push(message.clone());
+            }
+        }
+        TURNS.set(turns);
+        messages
+    }
+}
+
+/// The signature identifies a request for an invoice, and stays the same in its repeats.
+fn signature(message: &OffersMessage) -> Option<Signature> {
+    match message {
+        OffersMessage::InvoiceRequest(request) => Some(request.signature()),
+        _ => None,
+    }
+}
+
+/// The latest requests, with a place for each time that one was seen.
+#[derive(Default)]
+struct Requests(Mutex<VecDeque<Signature>>);
+
+impl Requests {
+    /// Notes a request, and returns how often it was seen before.
+    fn count(&self, request: Signature) -> usize {
+        // A half-finished change only miscounts.
+        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let before = latest.iter().filter(|seen| **seen == request).count();
+        latest.truncate(REMEMBERED - 1);
+        latest.push_front(request);
+        before
+    }
+}

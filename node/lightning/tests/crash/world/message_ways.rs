@@ -1,0 +1,237 @@
+//! Onion messages go along channels, and a repeat takes another way. Nodes are numbers, and each test has its own graph.
+
+use std::sync::{Arc, Mutex};
+
+use bitcoin::{Network, constants::ChainHash, secp256k1::Secp256k1};
+use holdfast_lightning::{
+    gossip::{message_router::ReachableRouter, message_turns::Turns},
+    ldk::Graph,
+    logger::TracingLogger,
+};
+use lightning::{
+    blinded_path::message::{BlindedMessagePath, MessageForwardNode, OffersContext},
+    ln::{
+        channelmanager::PaymentId,
+        msgs::{
+            BaseMessageHandler, Init, OnionMessageHandler, SocketAddress, UnsignedChannelUpdate,
+            UnsignedNodeAnnouncement,
+        },
+    },
+    offers::{invoice_error::InvoiceError, nonce::Nonce, offer::OfferBuilder},
+    onion_message::{
+        messenger::{Destination, MessageRouter, MessageSendInstructions, Responder, ResponseInstruction},
+        offers::{OffersMessage, OffersMessageHandler},
+    },
+    routing::gossip::{NodeAlias, NodeId},
+    sign::NodeSigner,
+    types::features::{ChannelFeatures, InitFeatures, NodeFeatures},
+    util::ser::{BigSize, Readable, Writeable},
+};
+
+use super::{World, payment_paths::node};
+
+/// Our two peers with a channel, and a connected one without.
+const PEERS: [u8; 2] = [1, 2];
+const STRANGER: u8 = 3;
+/// The first node of the recipient's path.
+const FIRST: u8 = 9;
+/// The way without hops between us and the first node.
+const DIRECT: Vec<u8> = Vec::new();
+
+#[test]
+fn a_message_goes_from_a_peer_with_a_channel_through_nodes_that_announce_onion_messages() {
+    let net = Net::new(&[(1, 4), (4, 5), (5, FIRST), (2, 6), (6, FIRST), (STRANGER, FIRST)]);
+    net.announce(&[4, 5], true);
+    net.announce(&[6], false);
+    assert_eq!(net.way(), Some(vec![1, 4, 5]), "the first node has announced nothing, not even an address");
+    net.announce(&[FIRST], true);
+    assert_eq!(net.way(), Some(vec![1, 4, 5]));
+}
+
+#[test]
+fn a_connected_node_gets_a_message_directly_only_if_it_has_a_channel_or_is_the_recipient() {
+    let net = Net::new(&[(1, 2), (1, STRANGER)]);
+    assert_eq!(net.way_to(net.path_from(2)), Some(DIRECT));
+    assert_eq!(net.way_to(net.world.path(&[], node(STRANGER))), Some(DIRECT));
+    assert_eq!(net.way_to(net.path_from(STRANGER)), Some(vec![1]), "LND would drop it");
+}
+
+#[test]
+fn a_message_without_a_way_along_channels_is_dialled() {
+    let net = Net::new(&[(1, 4), (4, FIRST)]);
+    net.announce(&[FIRST], true);
+    let path = net.router.find_path(net.world.ours.id, vec![node(1)], Destination::BlindedPath(net.path_from(FIRST)));
+    let path = path.unwrap();
+    assert_eq!((path.intermediate_nodes.len(), path.first_node_addresses.len()), (0, 1));
+}
+
+#[test]
+fn a_message_avoids_a_disabled_channel() {
+    let net = Net::new(&[(1, FIRST), (2, 4), (4, FIRST)]);
+    net.announce(&[4], true);
+    assert_eq!(net.way(), Some(vec![1]));
+    net.disable(1);
+    assert_eq!(net.way(), Some(vec![2, 4]));
+}
+
+#[test]
+fn our_repeated_request_takes_a_detour_and_is_dialled() {
+    let net = Net::with_two_ways();
+    let pending = Arc::new(Mutex::new(Vec::new()));
+    let turns = Turns::new(Handler(pending.clone()));
+    let ways = |requests: &[u8]| {
+        let destination = Destination::BlindedPath(net.path_from(FIRST));
+        let instructions = MessageSendInstructions::WithoutReplyPath { destination };
+        pending.lock().unwrap().extend(requests.iter().map(|id| (net.request(*id), instructions.clone())));
+        turns.release_pending_messages().iter().map(|_| net.way().unwrap()).collect::<Vec<_>>()
+    };
+    assert_eq!(ways(&[1, 1]), [[1], [1]], "the copies for two reply paths are no repeat");
+    assert_eq!(ways(&[1, 2]), [vec![2, 4], DIRECT, vec![1]]);
+}
+
+#[test]
+fn each_answer_to_the_same_request_takes_the_next_way() {
+    let net = Net::with_two_ways();
+    let turns = Turns::new(Handler(Arc::default()));
+    let ways = [1, 1, 2, 1, 1].map(|id| {
+        turns.handle_message(net.request(id), None, Some(responder(&net.path_from(FIRST)))).unwrap();
+        net.way().unwrap()
+    });
+    assert_eq!(ways, [vec![1], vec![2, 4], vec![1], DIRECT, vec![1]]);
+}
+
+/// The harness runs no loop that tells the router of our channels, so each of them is new to it.
+#[test]
+fn a_request_leaves_through_a_channel_that_has_just_opened() {
+    let (world, channel) = World::with_one_channel();
+    let (peer, graph) = (channel.counterparty.node_id, &world.ours.node.payments.sending.accepted.router.graph);
+    for (id, other) in [(1, world.ours.id), (2, node(FIRST))] {
+        let mut ends = [peer, other].map(NodeId::from);
+        ends.sort();
+        graph.add_channel_from_partial_announcement(id, None, 0, ChannelFeatures::empty(), ends[0], ends[1]).unwrap();
+    }
+    let mut init = Init { features: InitFeatures::empty(), networks: None, remote_network_address: None };
+    init.features.set_onion_messages_optional();
+    let messenger = &world.ours.chain.events.onion_messenger;
+    messenger.peer_connected(peer, &init, true).unwrap();
+    let offer = OfferBuilder::new(node(FIRST)).chain(Network::Regtest).amount_msats(1000).build().unwrap();
+    world.ours.manager.pay_for_offer(&offer, None, PaymentId([1; 32]), Default::default()).unwrap();
+    assert!(messenger.next_onion_message_for_peer(peer).is_some());
+}
+
+struct Net {
+    world: World,
+    graph: Arc<Graph>,
+    router: ReachableRouter,
+}
+
+impl Net {
+    /// The public channels between these nodes get the ids 1, 2 and so on.
+    fn new(channels: &[(u8, u8)]) -> Self {
+        let world = World::with_payee();
+        let graph = Arc::new(Graph::new(Network::Regtest, Arc::new(TracingLogger)));
+        for (id, (one, other)) in (1..).zip(channels) {
+            let mut ends = [*one, *other].map(|end| NodeId::from(node(end)));
+            ends.sort();
+            graph
+                .add_channel_from_partial_announcement(id, None, 0, ChannelFeatures::empty(), ends[0], ends[1])
+                .unwrap();
+        }
+        let router = ReachableRouter::new(graph.clone(), world.ours.keys.remote.clone());
+        router.learn_channels(&PEERS.map(|peer| world.private(peer, peer)));
+        Self { world, graph, router }
+    }
+
+    fn with_two_ways() -> Self {
+        let net = Self::new(&[(1, FIRST), (2, 4), (4, FIRST)]);
+        net.announce(&[4, FIRST], true);
+        net
+    }
+
+    /// The nodes announce an address, and whether they forward onion messages.
+    fn announce(&self, nodes: &[u8], forwards: bool) {
+        let mut features = NodeFeatures::empty();
+        if forwards {
+            features.set_onion_messages_optional();
+        }
+        for number in nodes {
+            let announcement = UnsignedNodeAnnouncement {
+                features: features.clone(),
+                timestamp: 1,
+                node_id: node(*number).into(),
+                rgb: [0; 3],
+                alias: NodeAlias([0; 32]),
+                addresses: vec![SocketAddress::TcpIpV4 { addr: [127, 0, 0, 1], port: 9735 }],
+                excess_address_data: vec![],
+                excess_data: vec![],
+            };
+            self.graph.update_node_from_unsigned_announcement(&announcement).unwrap();
+        }
+    }
+
+    fn disable(&self, short_channel_id: u64) {
+        const DISABLED: u8 = 2;
+        let update = UnsignedChannelUpdate {
+            chain_hash: ChainHash::REGTEST,
+            short_channel_id,
+            timestamp: std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().try_into().unwrap(),
+            message_flags: 1,
+            channel_flags: DISABLED,
+            cltv_expiry_delta: 80,
+            htlc_minimum_msat: 1,
+            htlc_maximum_msat: 1000,
+            fee_base_msat: 0,
+            fee_proportional_millionths: 0,
+            excess_data: vec![],
+        };
+        self.graph.update_channel_unsigned(&update).unwrap();
+    }
+
+    /// Returns a path to a private recipient behind this node.
+    fn path_from(&self, first: u8) -> BlindedMessagePath {
+        self.world.path(&[MessageForwardNode { node_id: node(first), short_channel_id: None }], node(99))
+    }
+
+    fn way(&self) -> Option<Vec<u8>> {
+        self.way_to(self.path_from(FIRST))
+    }
+
+    fn way_to(&self, path: BlindedMessagePath) -> Option<Vec<u8>> {
+        let peers = PEERS.into_iter().chain([STRANGER]).map(node).collect();
+        let path = self.router.find_path(self.world.ours.id, peers, Destination::BlindedPath(path)).ok()?;
+        path.intermediate_nodes.iter().map(|hop| (1..FIRST).find(|number| node(*number) == *hop)).collect()
+    }
+
+    /// The same id gives the same request.
+    fn request(&self, id: u8) -> OffersMessage {
+        let offer = OfferBuilder::new(node(99)).amount_msats(1000).build().unwrap();
+        let key = self.world.ours.keys.remote.get_expanded_key();
+        let (nonce, secp) = (Nonce::try_from(&[id; Nonce::LENGTH][..]).unwrap(), Secp256k1::new());
+        let request = offer.request_invoice(&key, nonce, &secp, PaymentId([id; 32])).unwrap();
+        OffersMessage::InvoiceRequest(request.build_and_sign().unwrap())
+    }
+}
+
+/// LDK lets others make one only from its encoding: a length, and the path as record 0.
+fn responder(path: &BlindedMessagePath) -> Responder {
+    let with_length = |bytes: Vec<u8>| [BigSize(bytes.len() as u64).encode(), bytes].concat();
+    Responder::read(&mut &with_length([vec![0], with_length(path.encode())].concat())[..]).unwrap()
+}
+
+/// Answers each message with an error, and releases the messages that the test has queued.
+struct Handler(Arc<Mutex<Vec<(OffersMessage, MessageSendInstructions)>>>);
+
+impl OffersMessageHandler for Handler {
+    fn handle_message(
+        &self,
+        _: OffersMessage,
+        _: Option<OffersContext>,
+        responder: Option<Responder>,
+    ) -> Option<(OffersMessage, ResponseInstruction)> {
+        Some((OffersMessage::InvoiceError(InvoiceError::from_string("any".into())), responder?.respond()))
+    }
+
+    fn release_pending_messages(&self) -> Vec<(OffersMessage, MessageSendInstructions)> {
+        std::mem::take(&mut self.0.lock().unwrap())
+    }
+}
