@@ -20,6 +20,7 @@ mod htlcs;
 mod kills;
 mod limits;
 mod new_channels;
+mod offers;
 mod onchain;
 mod payments;
 mod peer;
