@@ -1,6 +1,7 @@
 //! The gateway beside a real LND. They have a channel with each other, so each can play the other's part.
 
 mod compare;
+mod edges;
 mod force_closes;
 mod fundings;
 mod limits;
