@@ -106,6 +106,18 @@ fn without_anchors_large_dust_and_a_rise_stay_below_the_limit() {
     assert_eq!(next_rate(channel(&real, 10, 120, 100_000)), 100, "it has anchors");
 }
 
+#[test]
+fn a_held_rate_takes_no_poorer_channel_beyond_the_limit() {
+    let (_world, real) = World::with_one_channel();
+    let limits = CloseLimits::default();
+    limits.expect_market_rates(200 * 250, 0);
+    let busy = channel(&real, 100, 60, LARGE_SAT);
+    // Its commitment has 5,613 vB. It cannot pay 200 sat/vB, but it can pay the 561,300 sat that 100 would cost.
+    let mut poorer = ChannelDetails { outbound_capacity_msat: 760_000_000, ..channel(&real, 60, 64, 1_000) };
+    (0..60).for_each(|_| add_htlc(&mut poorer, 1_000_000));
+    assert_eq!(limits.ceiling(&[busy, poorer]), 60 * 250);
+}
+
 /// Returns a large channel that we have funded, in which the peer has offered this many HTLCs.
 fn channel(real: &ChannelDetails, sat_per_vb: u32, incoming: u64, sat: u64) -> ChannelDetails {
     let htlc = |htlc_id| InboundHTLCDetails {
