@@ -40,6 +40,8 @@ pub fn ceiling<'a>(of_a_kind: impl Iterator<Item = &'a ChannelDetails> + Clone, 
     let rising = of_a_kind.clone().filter(|it| would_rise(it, due));
     let bearable = rising.clone().map(|it| highest_rate(it, due)).min().unwrap_or(u32::MAX);
     let Some(held) = rising.filter(|it| holds_back(it, due)).map(rate).min() else { return bearable };
+    // A channel that cannot pay for `due` may well pay for this lower rate.
+    let held = held.min(ceiling(of_a_kind.clone(), held));
     // LDK lowers a channel's rate if the new one is half of it or less, and a peer may close a channel over that. So a channel
     // that has risen earlier keeps its rate, even if one that lags far behind then exceeds the limit.
     let highest = of_a_kind.filter(|it| it.is_outbound && it.is_usable).map(rate).max().unwrap_or(0);
