@@ -118,6 +118,18 @@ fn a_held_rate_takes_no_poorer_channel_beyond_the_limit() {
     assert_eq!(limits.ceiling(&[busy, poorer]), 60 * 250);
 }
 
+#[test]
+fn the_parts_of_one_payment_leave_room_for_four_that_cross_them() {
+    let (_world, real) = World::with_one_channel();
+    // At this rate, the limit pays for 51 HTLCs.
+    for (incoming, offered) in [(0, 24), (30, 0), (40, 4)] {
+        let mut channel = channel(&real, 200, incoming, LARGE_SAT);
+        (0..offered).for_each(|_| add_htlc(&mut channel, LARGE_SAT * 1000));
+        let parts = u64::from(CloseLimits::default().most_parts(&channel));
+        assert_eq!(incoming + offered + parts, 51 - 4, "{offered} beside {incoming}");
+    }
+}
+
 /// Returns a large channel that we have funded, in which the peer has offered this many HTLCs.
 fn channel(real: &ChannelDetails, sat_per_vb: u32, incoming: u64, sat: u64) -> ChannelDetails {
     let htlc = |htlc_id| InboundHTLCDetails {
