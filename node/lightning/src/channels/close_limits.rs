@@ -111,8 +111,9 @@ impl CloseLimits {
 
     /// Returns how many more HTLCs the limits pay for, which is how many parts one payment may add to an open channel.
     pub fn most_parts(&self, channel: &ChannelDetails) -> u8 {
-        let all = 2 * usize::from(self.slots(channel));
-        all.saturating_sub(channel.pending_outbound_htlcs.len()).try_into().unwrap_or(u8::MAX)
+        let by_peers = fee_exposure::most_htlcs(channel, self.market_rate_of(channel));
+        let all = by_peers.min(2 * u64::from(self.slots(channel)));
+        all.saturating_sub(channel.pending_outbound_htlcs.len() as u64).try_into().unwrap_or(u8::MAX)
     }
 
     fn slots_at(&self, sat_per_kw: u32, incoming: usize) -> u16 {

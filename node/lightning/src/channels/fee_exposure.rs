@@ -21,17 +21,27 @@ const CLAIM_WEIGHT: u64 = 703;
 
 /// Returns how many HTLCs we offer at most in the channel. `due` is the rate that our channels of its kind are about to get.
 pub fn slots(channel: &ChannelDetails, due: u32) -> u16 {
+    // The other half is for the peer's next HTLCs, for a payment that adds several parts at once, and for a rise of the rate.
+    let half = (paid_htlcs(channel, due) / 2).max(1);
+    half.min(most_htlcs(channel, due)).try_into().unwrap_or(u16::MAX)
+}
+
+/// Returns how many HTLCs of ours the channel may have once a payment has added all its parts.
+pub fn most_htlcs(channel: &ChannelDetails, due: u32) -> u64 {
+    let paid = paid_htlcs(channel, due);
+    let most = paid.saturating_sub(CROSSING_HTLCS);
+    // Even at the highest rates, an idle channel must be able to pay.
+    if htlc_count(channel) == 0 { most.max(paid.min(1)) } else { most }
+}
+
+/// Returns how many HTLCs of ours the limit pays for, beside those of the peer.
+fn paid_htlcs(channel: &ChannelDetails, due: u32) -> u64 {
     let sat_per_kw = if channel.is_outbound { rate(channel).max(due) } else { rate(channel) };
     let incoming_msat = weight(channel, channel.pending_inbound_htlcs.len() as u64) * u64::from(sat_per_kw);
     let output_msat = (weight(channel, 1) - weight(channel, 0)) * u64::from(sat_per_kw);
     // Without anchors, an HTLC just below the dust limit costs several times as much as an output.
     let each_msat = if has_anchors(channel) { output_msat } else { dust_msat(channel, sat_per_kw) };
-    let htlcs = fee_limit_msat(channel, sat_per_kw).saturating_sub(incoming_msat) / each_msat.max(1);
-    // The other half is for the peer's next HTLCs, for a payment that adds several parts at once, and for a rise of the rate.
-    let slots = (htlcs / 2).min(htlcs.saturating_sub(CROSSING_HTLCS));
-    // Even at the highest rates, an idle channel must be able to pay.
-    let slots = if htlc_count(channel) == 0 { slots.max(htlcs.min(1)) } else { slots };
-    slots.try_into().unwrap_or(u16::MAX)
+    fee_limit_msat(channel, sat_per_kw).saturating_sub(incoming_msat) / each_msat.max(1)
 }
 
 /// Returns the highest rate that these channels may get now. LDK gives the same rate to all of a kind that we have funded,
