@@ -1,6 +1,9 @@
 //! Plays a history, and shows each round to the judge.
 
-use std::time::{Duration, Instant};
+use std::{
+    collections::BTreeSet,
+    time::{Duration, Instant},
+};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use fastrand::Rng;
@@ -48,6 +51,7 @@ pub async fn play(
         floor: 2,
         began: Instant::now(),
         payments: Vec::new(),
+        judged_closes: BTreeSet::new(),
         tally: Tally::default(),
     };
     player.tell(&format!("{funders:?}, with a delay of {delay:?}"));
@@ -57,6 +61,7 @@ pub async fn play(
         player.spike(&mut market, floor).await?;
         player.play_each_limit(length - 1).await?;
     }
+    player.check_closes_between_rounds().await?;
     player.tell(&format!("{:?}", player.tally));
     scene.check_journal(&[])?;
     Ok(player.tally.rounds)
@@ -72,6 +77,8 @@ struct Player<'a> {
     began: Instant,
     /// Those of this round.
     payments: Vec<Payment>,
+    /// The ids of the channels that have closed in earlier rounds.
+    judged_closes: BTreeSet<String>,
     tally: Tally,
 }
 
@@ -147,6 +154,7 @@ impl Player<'_> {
     async fn play(&mut self, round: &Round) -> Result<()> {
         self.open_channels().await?;
         let mut judge = Judge::new(&self.scene.channels().await?, &self.scene.ledger_is_equal().await?)?;
+        self.check_closes_between_rounds().await?;
         let connections = self.wire.connections();
         self.tell(&format!("{round:?}"));
         self.shift_balances(round.drained, &judge).await?;
@@ -174,6 +182,16 @@ impl Player<'_> {
         self.tally.failed += ended.len() - paid;
         self.tally.excused_force_closes += judge.check_closes(&closed)?;
         self.tally.rounds += 1;
+        self.judged_closes.extend(closed.into_iter().map(|channel| channel.channel_id));
+        Ok(())
+    }
+
+    /// A round's judge knows only the channels that were open when it began. But our rate often rises between two rounds.
+    async fn check_closes_between_rounds(&self) -> Result<()> {
+        for channel in self.closed().await? {
+            let is_judged = self.judged_closes.contains(&channel.channel_id);
+            ensure!(is_judged, "a channel has closed between rounds: {}", channel.close_reason);
+        }
         Ok(())
     }
 
