@@ -100,6 +100,8 @@ struct Tally {
     rounds: usize,
     paid: usize,
     failed: usize,
+    /// How many of our payments have succeeded that were too large for dust.
+    withdrawals: usize,
     most_htlcs: i32,
     highest_sat_per_vb: i32,
     excused_force_closes: usize,
@@ -109,9 +111,12 @@ impl Player<'_> {
     async fn play_each_limit(&mut self, more_rounds: u64) -> Result<()> {
         let mut rounds = self.plan.each_limit();
         rounds.extend((0..more_rounds).map(|_| self.plan.any()));
+        let before = self.tally.withdrawals;
         for round in rounds {
             self.play(&round).await?;
         }
+        // The judge accepts any failed payment, so a node that sends nothing would satisfy it.
+        ensure!(self.tally.withdrawals > before, "no withdrawal has succeeded at a floor of {} sat/vB", self.floor);
         Ok(())
     }
 
@@ -178,6 +183,8 @@ impl Player<'_> {
         judge.check_books(&ended, &self.scene.channels().await?, &closed, &self.scene.ledger_is_equal().await?)?;
         judge.check_connections(self.wire.connections() - connections)?;
         let paid = ended.iter().filter(|payment| payment.is_paid).count();
+        let is_withdrawal = |it: &&Ended| it.is_paid && it.payer == Side::We && it.amount_msat >= 1_000_000;
+        self.tally.withdrawals += ended.iter().filter(is_withdrawal).count();
         self.tally.paid += paid;
         self.tally.failed += ended.len() - paid;
         self.tally.excused_force_closes += judge.check_closes(&closed)?;
