@@ -146,7 +146,8 @@ impl Player<'_> {
             Ok(Probe::when(lagging.is_none(), (), || format!("{lagging:?}")))
         };
         self.scene.wait_for("our idle channels that have money to pay the floor", 2 * TICK, has_risen).await?;
-        self.plan.is_rise_due = false;
+        // A channel that could not pay for the rise follows whenever it gets money.
+        self.plan.is_rise_due = self.awaiting_rise().await?.next().is_some();
         Ok(())
     }
 
