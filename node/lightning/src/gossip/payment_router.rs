@@ -104,7 +104,7 @@ impl PaymentRouter {
         self.avoided.read().unwrap_or_else(PoisonError::into_inner).contains(node)
     }
 
-    pub(crate) fn set_blocked(&self, node: PublicKey, is_blocked: bool) {
+    pub fn set_blocked(&self, node: PublicKey, is_blocked: bool) {
         let is_avoided = is_blocked || self.policy.avoid_nodes.contains(&node);
         self.pathfinder().set_avoided(node.into(), is_avoided);
         let mut avoided = self.avoided.write().unwrap_or_else(PoisonError::into_inner);

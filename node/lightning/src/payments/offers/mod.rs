@@ -23,7 +23,7 @@ pub struct Offers {
     pub(crate) network: Network,
     pub(crate) keys: Arc<RemoteKeys>,
     pub(crate) manager: Arc<ChannelManager>,
-    pub(crate) message_router: Arc<MessageRouter>,
+    pub message_router: Arc<MessageRouter>,
     pub(crate) outcomes: Arc<Outcomes>,
     pub(crate) known: Arc<KnownOffers>,
     pub(crate) sending: Arc<Sending>,

@@ -1,21 +1,33 @@
 //! Onion messages go along channels, and a repeat takes another way. Nodes are numbers, and each test has its own graph.
 
-use std::sync::{Arc, Mutex};
+use std::{
+    sync::{Arc, Mutex},
+    time::Instant,
+};
 
-use bitcoin::{Network, constants::ChainHash, secp256k1::Secp256k1};
+use bitcoin::{
+    Network,
+    constants::ChainHash,
+    secp256k1::{PublicKey, Secp256k1},
+};
+use holdfast_hub::ChannelMessage;
 use holdfast_lightning::{
     gossip::{message_router::ReachableRouter, message_turns::Turns},
     ldk::Graph,
     logger::TracingLogger,
 };
 use lightning::{
-    blinded_path::message::{BlindedMessagePath, MessageForwardNode, OffersContext},
+    blinded_path::{
+        IntroductionNode,
+        message::{BlindedMessagePath, MessageContext, MessageForwardNode, OffersContext},
+    },
     ln::{
         channelmanager::PaymentId,
         msgs::{
-            BaseMessageHandler, Init, OnionMessageHandler, SocketAddress, UnsignedChannelUpdate,
-            UnsignedNodeAnnouncement,
+            BaseMessageHandler, ChannelMessageHandler, Init, OnionMessageHandler, SocketAddress, UnsignedChannelUpdate,
+            UnsignedNodeAnnouncement, UpdateFee,
         },
+        types::ChannelId,
     },
     offers::{invoice_error::InvoiceError, nonce::Nonce, offer::OfferBuilder},
     onion_message::{
@@ -23,7 +35,7 @@ use lightning::{
         offers::{OffersMessage, OffersMessageHandler},
     },
     routing::gossip::{NodeAlias, NodeId},
-    sign::NodeSigner,
+    sign::{NodeSigner, ReceiveAuthKey},
     types::features::{ChannelFeatures, InitFeatures, NodeFeatures},
     util::ser::{BigSize, Readable, Writeable},
 };
@@ -103,6 +115,72 @@ fn each_answer_to_the_same_request_takes_the_next_way() {
 /// The harness runs no loop that tells the router of our channels, so each of them is new to it.
 #[test]
 fn a_request_leaves_through_a_channel_that_has_just_opened() {
+    let (world, peer) = asking_for_an_invoice();
+    assert!(world.ours.chain.events.onion_messenger.next_onion_message_for_peer(peer).is_some());
+}
+
+/// The repeat is dialled, and is the only one. A busy node gets messages about its channels all the time.
+#[test]
+fn traffic_on_a_channel_does_not_repeat_a_request() {
+    let (world, peer) = asking_for_an_invoice();
+    let messenger = &world.ours.chain.events.onion_messenger;
+    let sent = || std::iter::from_fn(|| messenger.next_onion_message_for_peer(peer)).count();
+    assert!(sent() > 0);
+    let update = UpdateFee { channel_id: ChannelId([9; 32]), feerate_per_kw: 1000 };
+    world.ours.handlers().receive(peer, ChannelMessage::UpdateFee(Box::new(update)));
+    assert_eq!(sent(), 0, "the invoice has had no time to arrive");
+    // The node's timer makes this call.
+    world.ours.manager.message_received();
+    assert!(sent() > 0);
+}
+
+#[test]
+fn no_path_for_messages_begins_at_a_blocked_peer() {
+    let world = World::with_payee();
+    let payments = &world.ours.node.payments;
+    let router = &payments.offers.message_router;
+    let first_nodes = || {
+        let peers = PEERS.map(|peer| MessageForwardNode { node_id: node(peer), short_channel_id: Some(peer.into()) });
+        let (key, context) = (ReceiveAuthKey([1; 32]), MessageContext::Custom(Vec::new()));
+        let paths = router.create_blinded_paths(world.ours.id, key, context, peers.into(), &Secp256k1::new());
+        paths.unwrap().iter().map(|path| path.introduction_node().clone()).collect::<Vec<_>>()
+    };
+    assert_eq!(first_nodes(), [IntroductionNode::NodeId(node(2))]);
+    payments.sending.accepted.router.set_blocked(node(2), true);
+    assert_eq!(first_nodes(), [IntroductionNode::NodeId(node(1))]);
+}
+
+/// Strangers may send fifty requests a second. They choose where each answer goes, and a copy makes it take a detour.
+#[test]
+fn p9_an_answer_costs_less_than_one_reading_of_a_graph_of_mainnets_size() {
+    const ANSWERS: usize = 10;
+    let net = Net::new(&[]);
+    let nodes = net.grow(15_000, 50_000);
+    net.router.learn_channels(&[net.world.private(1, 1)]);
+    let paths = nodes.iter().rev().take(ANSWERS).map(|first| net.world.path(&[], *first)).collect::<Vec<_>>();
+    let turns = Turns::new(Handler(Arc::default()));
+    let request = net.request(1);
+
+    let began = Instant::now();
+    {
+        let graph = net.graph.read_only();
+        let ids = graph.nodes().unordered_iter().flat_map(|(_, node)| &node.channels);
+        assert_eq!(ids.filter_map(|id| graph.node(&graph.channel(*id)?.node_one)).count(), 100_000);
+    }
+    let reading = began.elapsed();
+
+    let began = Instant::now();
+    for path in paths {
+        turns.handle_message(request.clone(), None, Some(responder(&path))).unwrap();
+        net.router.find_path(net.world.ours.id, vec![node(1)], Destination::BlindedPath(path)).unwrap();
+    }
+    let answer = began.elapsed() / ANSWERS as u32;
+    println!("an answer took {answer:?}, and a reading {reading:?}");
+    assert!(answer < reading);
+}
+
+/// Begins to pay an offer of a node behind a peer, and returns that peer.
+fn asking_for_an_invoice() -> (World, PublicKey) {
     let (world, channel) = World::with_one_channel();
     let (peer, graph) = (channel.counterparty.node_id, &world.ours.node.payments.sending.accepted.router.graph);
     for (id, other) in [(1, world.ours.id), (2, node(FIRST))] {
@@ -116,7 +194,7 @@ fn a_request_leaves_through_a_channel_that_has_just_opened() {
     messenger.peer_connected(peer, &init, true).unwrap();
     let offer = OfferBuilder::new(node(FIRST)).chain(Network::Regtest).amount_msats(1000).build().unwrap();
     world.ours.manager.pay_for_offer(&offer, None, PaymentId([1; 32]), Default::default()).unwrap();
-    assert!(messenger.next_onion_message_for_peer(peer).is_some());
+    (world, peer)
 }
 
 struct Net {
@@ -148,17 +226,48 @@ impl Net {
         net
     }
 
+    /// Fills the graph with nodes that forward onion messages. As on mainnet, a node with many channels attracts more.
+    fn grow(&self, node_count: usize, channel_count: usize) -> Vec<PublicKey> {
+        let step = node(200);
+        let mut nodes: Vec<_> =
+            std::iter::successors(Some(node(201)), |last| last.combine(&step).ok()).take(node_count).collect();
+        nodes[100] = node(PEERS[0]);
+        let ids: Vec<_> = nodes.iter().map(NodeId::from_pubkey).collect();
+        let (mut taken, mut random) = (vec![0], 1_u64);
+        for id in 0..channel_count {
+            let new = 1 + id * (node_count - 1) / channel_count;
+            let old = loop {
+                random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+                let old = taken[(random >> 33) as usize % taken.len()];
+                if old != new {
+                    break old;
+                }
+            };
+            taken.extend([new, old]);
+            let (one, two) = (ids[new].min(ids[old]), ids[new].max(ids[old]));
+            self.graph
+                .add_channel_from_partial_announcement(id as u64, None, 0, ChannelFeatures::empty(), one, two)
+                .unwrap();
+        }
+        self.announce_ids(nodes.iter().copied(), true);
+        nodes
+    }
+
     /// The nodes announce an address, and whether they forward onion messages.
     fn announce(&self, nodes: &[u8], forwards: bool) {
+        self.announce_ids(nodes.iter().copied().map(node), forwards);
+    }
+
+    fn announce_ids(&self, nodes: impl Iterator<Item = PublicKey>, forwards: bool) {
         let mut features = NodeFeatures::empty();
         if forwards {
             features.set_onion_messages_optional();
         }
-        for number in nodes {
+        for id in nodes {
             let announcement = UnsignedNodeAnnouncement {
                 features: features.clone(),
                 timestamp: 1,
-                node_id: node(*number).into(),
+                node_id: id.into(),
                 rgb: [0; 3],
                 alias: NodeAlias([0; 32]),
                 addresses: vec![SocketAddress::TcpIpV4 { addr: [127, 0, 0, 1], port: 9735 }],

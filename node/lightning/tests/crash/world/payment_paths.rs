@@ -1,6 +1,9 @@
 //! The blinded paths of our BOLT 12 invoices let the same payers in as a BOLT 11 invoice, and tell them no more.
 
-use bitcoin::secp256k1::{PublicKey, Secp256k1, SecretKey};
+use bitcoin::{
+    constants::ChainHash,
+    secp256k1::{PublicKey, Secp256k1, SecretKey},
+};
 use lightning::{
     blinded_path::{
         IntroductionNode,
@@ -10,12 +13,16 @@ use lightning::{
     },
     ln::{
         channel_state::{ChannelDetails, CounterpartyForwardingInfo},
+        msgs::UnsignedChannelUpdate,
         types::ChannelId,
     },
     offers::nonce::Nonce,
-    routing::router::Router,
+    routing::{gossip::NodeId, router::Router},
     sign::NodeSigner,
-    types::{features::InitFeatures, payment::PaymentSecret},
+    types::{
+        features::{ChannelFeatures, InitFeatures},
+        payment::PaymentSecret,
+    },
 };
 
 use super::World;
@@ -61,6 +68,19 @@ fn the_paths_through_a_peer_look_the_same_whatever_the_balances_and_the_amount()
     }
 }
 
+/// Anybody can ask for invoices of any amount, and would find each balance by bisection.
+#[test]
+fn the_peers_of_a_private_node_do_not_come_and_go_with_the_amount() {
+    let world = World::with_payee();
+    let channels = [(1, 100_000), (2, 300_000)].map(|(peer, inbound_capacity_msat)| {
+        world.make_reachable(peer);
+        ChannelDetails { inbound_capacity_msat, ..world.private(peer, peer) }
+    });
+    for amount_msat in [100_000, 100_001, 300_000, 300_001] {
+        assert_eq!(world.first_nodes(&channels, amount_msat), sorted([node(1), node(2)]), "{amount_msat} msat");
+    }
+}
+
 #[test]
 fn a_peer_gets_a_path_with_any_number_of_blocks_but_only_if_it_forwards_blinded_payments() {
     let world = World::with_payee();
@@ -100,6 +120,31 @@ impl World {
             inbound_capacity_msat: CAPACITY_MSAT,
             inbound_htlc_maximum_msat: Some(CAPACITY_MSAT),
             ..channel
+        }
+    }
+
+    /// Gives the peer a public channel, through which payers reach it.
+    fn make_reachable(&self, peer: u8) {
+        let graph = &self.ours.node.payments.sending.accepted.router.graph;
+        let mut ends = [peer, 99].map(|end| NodeId::from(node(end)));
+        ends.sort();
+        let id = u64::from(peer);
+        graph.add_channel_from_partial_announcement(id, None, 0, ChannelFeatures::empty(), ends[0], ends[1]).unwrap();
+        for direction in [0, 1] {
+            let update = UnsignedChannelUpdate {
+                chain_hash: ChainHash::REGTEST,
+                short_channel_id: id,
+                timestamp: std::time::UNIX_EPOCH.elapsed().unwrap().as_secs().try_into().unwrap(),
+                message_flags: 1,
+                channel_flags: direction,
+                cltv_expiry_delta: 80,
+                htlc_minimum_msat: 1,
+                htlc_maximum_msat: CAPACITY_MSAT,
+                fee_base_msat: 0,
+                fee_proportional_millionths: 0,
+                excess_data: vec![],
+            };
+            graph.update_channel_unsigned(&update).unwrap();
         }
     }
 
