@@ -68,7 +68,11 @@ impl Handlers {
     }
 
     fn pass_on(&self, peer: PublicKey, message: ChannelMessage) {
-        self.gate.message_received();
+        // At this call, LDK repeats each open request for an invoice, for the only time, and the repeat is dialled. Only a
+        // new connection suggests that a request was lost. Otherwise, a timer makes the call.
+        if matches!(message, ChannelMessage::ChannelReestablish(_)) {
+            self.gate.message_received();
+        }
         if let ChannelMessage::ChannelUpdate(policy) = &message
             && self.is_public_channel(&peer, policy.contents.short_channel_id)
             // A forged policy for our side must not take the place of our own.
