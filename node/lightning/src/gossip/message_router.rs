@@ -31,7 +31,7 @@ use super::{
     message_turns::next_turn,
     message_ways::{NoWay, Search},
 };
-use crate::ldk::{Graph, Logger};
+use crate::ldk::{Graph, Logger, Router};
 
 /// Sends onion messages along channels. If strangers cannot connect to the node, a path through its oldest peer comes first.
 pub struct ReachableRouter {
@@ -39,6 +39,8 @@ pub struct ReachableRouter {
     keys: Arc<RemoteKeys>,
     ldk: DefaultMessageRouter<Arc<Graph>, Logger, Arc<RemoteKeys>>,
     channels: Mutex<OurChannels>,
+    /// Knows the nodes that no path may name.
+    payments: Arc<Router>,
     no_way_log: LogPause,
 }
 
@@ -97,9 +99,9 @@ fn beginning_at(first: PublicKey, path: &BlindedMessagePath) -> BlindedMessagePa
 }
 
 impl ReachableRouter {
-    pub fn new(graph: Arc<Graph>, keys: Arc<RemoteKeys>) -> Self {
+    pub fn new(graph: Arc<Graph>, keys: Arc<RemoteKeys>, payments: Arc<Router>) -> Self {
         let ldk = DefaultMessageRouter::new(graph.clone(), keys.clone());
-        Self { ldk, graph, keys, channels: Mutex::default(), no_way_log: LogPause::default() }
+        Self { ldk, graph, keys, payments, channels: Mutex::default(), no_way_log: LogPause::default() }
     }
 
     pub fn learn_channels(&self, channels: &[ChannelDetails]) {
@@ -203,9 +205,10 @@ impl MessageRouter for ReachableRouter {
         us: PublicKey,
         key: ReceiveAuthKey,
         context: MessageContext,
-        peers: Vec<MessageForwardNode>,
+        mut peers: Vec<MessageForwardNode>,
         secp: &Secp256k1<T>,
     ) -> Result<Vec<BlindedMessagePath>, ()> {
+        peers.retain(|peer| !self.payments.avoids(&peer.node_id));
         let first = entry(&self.graph, &self.channels().ages, &us, &peers);
         let through_peer = first.map(|node_id| {
             // By node id, so that the path outlasts the channel.

@@ -78,11 +78,11 @@ impl Routing {
     pub fn new(gossip: GossipCache, caches: Box<dyn Caches>, policy: RoutingPolicy, shared: &Shared) -> Self {
         let Shared { network, keys, .. } = shared;
         let (graph, map, memory, saver) = gossip.take_over(caches, *network);
-        let router = PaymentRouter::new(graph.clone(), memory, policy, keys.clone());
+        let router = Arc::new(PaymentRouter::new(graph.clone(), memory, policy, keys.clone()));
         router.pathfinder().map = Arc::new(map);
         crate::peers::blocklist::all(&shared.kv).into_iter().for_each(|node| router.set_blocked(node, true));
-        let message_router = Arc::new(MessageRouter::new(graph.clone(), keys.clone()));
-        Self { graph, router: Arc::new(router), message_router, saver }
+        let message_router = Arc::new(MessageRouter::new(graph.clone(), keys.clone(), router.clone()));
+        Self { graph, router, message_router, saver }
     }
 }
 

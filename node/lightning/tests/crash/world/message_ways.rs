@@ -215,7 +215,8 @@ impl Net {
                 .add_channel_from_partial_announcement(id, None, 0, ChannelFeatures::empty(), ends[0], ends[1])
                 .unwrap();
         }
-        let router = ReachableRouter::new(graph.clone(), world.ours.keys.remote.clone());
+        let payments = world.ours.node.payments.sending.accepted.router.clone();
+        let router = ReachableRouter::new(graph.clone(), world.ours.keys.remote.clone(), payments);
         router.learn_channels(&PEERS.map(|peer| world.private(peer, peer)));
         Self { world, graph, router }
     }

@@ -59,7 +59,8 @@ fn a_reply_path_may_name_its_first_node_only_by_a_public_channel_of_ours() {
     let path = BlindedMessagePath::read(&mut &bytes[..]).unwrap();
 
     let empty = Arc::new(Graph::new(Network::Regtest, Arc::new(TracingLogger)));
-    let router = ReachableRouter::new(empty, world.ours.keys.remote.clone());
+    let payments = world.ours.node.payments.sending.accepted.router.clone();
+    let router = ReachableRouter::new(empty, world.ours.keys.remote.clone(), payments);
     for (is_announced, expected) in [(true, Some(IntroductionNode::NodeId(peer))), (false, None)] {
         router.learn_channels(&[ChannelDetails { is_announced, ..channel.clone() }]);
         let found = router.find_path(us, vec![peer], Destination::BlindedPath(path.clone()));
