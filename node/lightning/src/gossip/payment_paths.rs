@@ -33,7 +33,9 @@ pub fn hops_to_us(
 ) -> Vec<Vec<PaymentForwardNode>> {
     // After a takeover, the graph may still lack our channels.
     let is_public = channels.iter().any(is_known) || graph::knows(&router.graph.read_only(), &us);
-    let hints = route_hints(channels, amount_msat, router, us);
+    // Hints leave out a channel that is too empty for the amount, and a payer can try any amount. So the peers of an invoice
+    // without an amount are always there.
+    let hints = [None, amount_msat].map(|amount_msat| route_hints(channels, amount_msat, router, us)).concat();
     let peers: BTreeSet<_> = hints.iter().flat_map(|hint| &hint.0).map(|hop| hop.src_node_id).collect();
 
     // Payers see the paths' order, number and limits. So those of one peer depend on no balance.
