@@ -23,6 +23,7 @@ impl NodeConfig {
             Copies::One => "one",
         });
         all.add_set("postgres.copies", copies);
+        all.add("commits.move_history", self.commits.move_history);
 
         all.add("wallet.reserve_fee_rate_sat_per_vb", wallet.reserve_fee_rate_sat_per_vb);
         all.add("wallet.reserve_htlcs_per_channel", wallet.reserve_htlcs_per_channel);

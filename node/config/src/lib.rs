@@ -118,6 +118,8 @@ pub struct CommitsConfig {
     /// How long the channels of a busy node wait after a commit, so that more payments share the next one.
     #[serde(rename = "interval_ms", deserialize_with = "commit_interval")]
     pub interval: Duration,
+    /// Whether history moves to tables that replicas do not load. Version 0.7 cannot use the database afterwards.
+    pub move_history: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]

@@ -86,6 +86,7 @@ impl Replica {
             routing: self.config.routing.clone(),
             deposit_confirmations: self.config.wallet.deposit_confirmations,
             monitor_writes: Default::default(),
+            move_history: self.config.commits.move_history,
         };
         let parts = NodeParts {
             term,

@@ -74,6 +74,8 @@ pub struct Sources {
     pub routing: holdfast_model::RoutingPolicy,
     pub deposit_confirmations: u32,
     pub monitor_writes: Schedule,
+    /// Whether history moves to tables that replicas do not load.
+    pub move_history: bool,
 }
 
 pub struct NodeState {

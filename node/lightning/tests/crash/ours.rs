@@ -116,6 +116,7 @@ impl Ours {
             progress: *progress.lock().unwrap(),
             deposit_confirmations: 1,
             monitor_writes: *monitor_writes,
+            move_history: true,
         };
         let parts = NodeParts {
             term: keys.term,

@@ -28,6 +28,7 @@ impl Description {
                 let mut keys = toml! { operators = { unlisted = "none", roles = roles } };
                 if self.is_since_0_8 {
                     merge(&mut keys, &toml! { wallet.fund_from_withdrawal_change = false });
+                    merge(&mut keys, &toml! { commits.move_history = true });
                 }
                 keys
             }

@@ -206,6 +206,20 @@ fn only_a_new_node_funds_no_channel_from_the_change_of_a_withdrawal() {
 }
 
 #[test]
+fn only_a_new_node_moves_its_history_without_being_asked() {
+    let folder = tempfile::tempdir().unwrap();
+    let moves = |more: &str| {
+        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n{more}")).unwrap();
+        settings(&folder, "localhost/node.toml")["commits"]["move_history"].as_bool()
+    };
+    assert_eq!(moves(""), Some(true));
+    // As version 0.7 has left the folder.
+    fs::remove_file(folder.path().join("out").join(FIRST_VERSION)).unwrap();
+    assert_eq!(moves(""), None);
+    assert_eq!(moves("[node.commits]\nmove_history = true"), Some(true));
+}
+
+#[test]
 fn a_higher_bound_loosens_no_other_rule() {
     let folder = tempfile::tempdir().unwrap();
     let rules = |lines: &str| {
