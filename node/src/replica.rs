@@ -43,7 +43,7 @@ use std::{
 };
 
 use bitcoin::Network;
-use futures::future::BoxFuture;
+use futures::{TryFutureExt, future::BoxFuture};
 use holdfast_api::{Metrics, Operators};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::NodeConfig;
@@ -108,6 +108,7 @@ pub struct Replica {
     node_id: Mutex<Option<[u8; 33]>>,
     health: Mutex<Health>,
     trends: Mutex<doctor::Trends>,
+    history_check: Arc<doctor::HistoryCheck>,
     /// How many losses of the guard's records operators had accepted before this replica took over. A leader compares
     /// its channels with the records only at its start, so another loss needs another leader.
     accepted_losses: AtomicU64,
@@ -185,6 +186,7 @@ impl Replica {
             node_id: Mutex::default(),
             health: Mutex::default(),
             trends: Mutex::default(),
+            history_check: Arc::default(),
             accepted_losses: AtomicU64::default(),
             role: RwLock::new(Role::StandingBy),
             credentials,
@@ -294,7 +296,8 @@ impl Replica {
         let Assembled { node, committer, background } = prepared.assembled;
 
         let (stop, stopped) = oneshot::channel();
-        let store = self.feed.woken_by(Measured::new(prepared.store, prepared.times.clone()));
+        let mut withholds = background.chain.withholds.subscribe();
+        let store = self.feed.woken_by(Measured::new(prepared.store.clone(), prepared.times.clone()));
         commit_on_a_thread(committer, store, self.config.commits.interval, stopped, self.crash_reporter(term));
         let start = async {
             self.store_roles(&node).await;
@@ -331,6 +334,14 @@ impl Replica {
             Some(answer) = handovers.recv() => (Some(answer), DRAIN),
             () = self.until_twin_has_our_address(api_address) => {
                 tracing::warn!(api_address, "leaving the lead, because this address reaches another process with our name");
+                (None, DRAIN)
+            }
+            Ok(()) = withholds.wait_for(|withholds| *withholds).map_ok(drop) => {
+                tracing::warn!("leaving the lead, because a peer has published a revoked commitment that only a takeover can load");
+                (None, DRAIN)
+            }
+            () = prepared.store.until_moved(HISTORY_BYTES) => {
+                tracing::info!("leaving the lead, to free the memory of the channels' history");
                 (None, DRAIN)
             }
             Some(why) = lacks.recv() => {
@@ -378,6 +389,8 @@ impl Replica {
 const RETRY: Duration = Duration::from_millis(500);
 /// How long a handover waits for HTLCs in flight.
 const DRAIN: Duration = Duration::from_secs(3);
+/// LDK cannot drop the history that has left the stored monitors. So the leader hands over when it holds this much.
+const HISTORY_BYTES: usize = 80_000_000;
 
 /// Gives the commit loop a thread of its own, because it blocks while an event handler waits for the signer.
 fn commit_on_a_thread(

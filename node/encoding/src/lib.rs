@@ -6,10 +6,12 @@
 //! Each layout names the `write` function of LDK that it follows: compare them when you update LDK. The crash harness
 //! scans everything that LDK writes there, and `fixtures` has a manager and a monitor that the release 88b5f24 stored.
 
+mod commitments;
 mod manager;
 mod monitor;
 mod scanner;
 pub mod update;
 
+pub use commitments::{Commitments, Trimmed, empty_entry, find_entry, is_commitment};
 pub use manager::{CommitmentNumbers, Confirmation, EncodedChannel, EncodedManager, FIRST_COMMITMENT, Slots};
 pub use monitor::{EncodedMonitor, OfferedHtlc, Preimage};

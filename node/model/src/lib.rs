@@ -25,5 +25,6 @@ pub use ranges::{storable, to_bigint};
 pub use reader::{ReadError, Reader};
 pub use rows::*;
 pub use store::{
-    Caches, CommitError, Loaded, LoadedMonitor, MonitorVersion, NotCached, Shelf, Snapshot, Store, Version, Versions,
+    Caches, CommitError, Folded, Loaded, LoadedMonitor, MonitorVersion, MovedCommitments, NotCached, Recalled, Shelf,
+    Snapshot, Store, Version, Versions,
 };

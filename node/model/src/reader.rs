@@ -6,12 +6,13 @@ use async_trait::async_trait;
 use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 
 use crate::{
-    batch::Direction,
+    batch::{Direction, MonitorKey},
     ledger::LedgerBalances,
     rows::{
         ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentFilter,
         PaymentRow,
     },
+    store::Recalled,
 };
 
 /// Reads committed rows.
@@ -28,6 +29,9 @@ pub trait Reader: Send + Sync {
 
     /// Takes the ids of channels with their peers, and returns those that are or were in the store with the same peer.
     async fn known_channels(&self, channels: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError>;
+
+    /// Looks for the peer's revoked commitment with this number. Waits while the server is down.
+    async fn revoked_commitment(&self, channel: MonitorKey, number: u64) -> Recalled;
 
     /// All small records of one namespace, by key.
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError>;

@@ -1,6 +1,6 @@
 //! Writes the node's state, and describes what the next leader loads.
 
-use std::{collections::HashMap, fmt, sync::Arc};
+use std::{collections::HashMap, fmt, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 
@@ -21,7 +21,34 @@ pub struct Snapshot {
     pub key: MonitorKey,
     pub update_id: u64,
     /// Makes the encoding from the stored one and its updates up to `update_id`, if it can. Blocks for seconds.
-    pub fold: Box<dyn Fn(LoadedMonitor) -> Option<Vec<u8>> + Send + Sync>,
+    pub fold: Box<dyn Fn(LoadedMonitor) -> Option<Folded> + Send + Sync>,
+}
+
+/// The result of a [`Snapshot`]. The store writes all of it or nothing.
+pub struct Folded {
+    pub monitor: Vec<u8>,
+    pub moved: Option<MovedCommitments>,
+}
+
+/// The HTLCs of commitments that a peer has revoked, outside the channel's monitor. Only a penalty needs them.
+#[derive(Clone, Debug)]
+pub struct MovedCommitments {
+    /// A channel's first commitment has the number 0. The ranges of a channel may overlap.
+    pub numbers: Range<u64>,
+    /// How many different HTLCs have an output in them.
+    pub htlcs: u64,
+    pub bytes: Vec<u8>,
+}
+
+/// What the store has of one revoked commitment.
+#[derive(Debug, PartialEq, Eq)]
+pub enum Recalled {
+    /// The commitment with this number has never left its monitor.
+    NotMoved,
+    /// The bytes of each intact [`MovedCommitments`] with this number.
+    Rows(Vec<Vec<u8>>),
+    /// It has left its monitor, and its row is missing or damaged.
+    Lost,
 }
 
 impl fmt::Debug for Snapshot {

@@ -1,9 +1,12 @@
 //! A peer publishes a revoked commitment: we take the whole channel, HTLCs included, even if our leader dies or a
 //! reorganisation undoes the transactions that punish the peer.
 
-use std::fs;
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
-use bitcoin::OutPoint;
+use bitcoin::{OutPoint, Transaction, secp256k1::PublicKey};
 use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection};
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
 use holdfast_softhsm_tests::{
@@ -57,11 +60,7 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
     let to_bob = scene.hold(alice, bob, 21_000).await.unwrap();
     scene.in_flight(2).await.unwrap();
 
-    let old = scene.folder().join("bob-of-old");
-    bob.halt().await.unwrap();
-    copy(bob.storage(), &old).unwrap();
-    bob.resume().await.unwrap();
-    scene.channels_usable(2).await.unwrap();
+    let old = save_bob(&scene).await;
     for (held, payer, payee) in [(from_bob, bob, alice), (to_bob, alice, bob)] {
         payee.claim(held.preimage, held.amount_sat * 1000).await.unwrap();
         succeeded(payer, &held).await;
@@ -72,13 +71,7 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
 
     let before = scene.balance().await.unwrap();
     let since = scene.bitcoind().height().await.unwrap();
-    scene.stop_replicas().unwrap();
-    bob.halt().await.unwrap();
-    fs::remove_dir_all(bob.storage()).unwrap();
-    copy(&old, bob.storage()).unwrap();
-    bob.resume().await.unwrap();
-    bob.close_channel(bob.channels()[0].user_channel_id, node_id, true).await.unwrap();
-    let breach = scene.unconfirmed_spender("the breach", funding).await.unwrap();
+    let breach = publish_old_state(&scene, &old, node_id, funding).await;
     scene.bitcoind().mine(1).await.unwrap();
     bob.sync().await.unwrap();
     bob.claim(to_bob.preimage, to_bob.amount_sat * 1000).await.unwrap();
@@ -157,6 +150,89 @@ async fn punished(anchors: bool, meanwhile: Meanwhile) {
     // The other channel still works.
     assert_eq!(scene.channels().await.unwrap().len(), 1);
     scene.receive(alice, 1_000_000).await.unwrap();
+}
+
+/// Bob's old state has left the monitor, and the leader that meets it has never had it.
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_breach_is_punished_after_its_htlcs_have_left_memory() {
+    /// They make each commitment large. A channel takes no more small payments.
+    const HELD: usize = 38;
+    let builder = Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false);
+    let builder = builder.without(Protection::Watchtower, "it would punish bob before the leader can");
+    let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
+    let (alice, bob) = (scene.alice(), scene.bob());
+    let channel = scene.channel_with(bob).await.unwrap();
+    let funding = outpoint(&channel.funding_outpoint).unwrap();
+    let node_id = scene.node_id().await.unwrap();
+    let from_bob = scene.hold(bob, alice, 31_000).await.unwrap();
+    let to_bob = scene.hold(alice, bob, 21_000).await.unwrap();
+    scene.in_flight(2).await.unwrap();
+    let old = save_bob(&scene).await;
+    for (held, payer, payee) in [(from_bob, bob, alice), (to_bob, alice, bob)] {
+        payee.claim(held.preimage, held.amount_sat * 1000).await.unwrap();
+        succeeded(payer, &held).await;
+    }
+
+    let mut small = Vec::new();
+    for _ in 0..HELD {
+        small.push(scene.hold_ours(bob, 10).await.unwrap());
+    }
+    let database = scene.postgres().client().await.unwrap();
+    let rows = async || database.query("SELECT FROM holdfast.revoked_commitments", &[]).await.unwrap().len();
+    for payments in 0.. {
+        assert!(payments < 1000, "the monitor is not trimmed twice");
+        scene.receive(bob, 1000).await.unwrap();
+        if rows().await >= 2 {
+            break;
+        }
+    }
+    for held in small {
+        bob.fail(held.hash).await.unwrap();
+    }
+    scene.in_flight(0).await.unwrap();
+    let before = scene.balance().await.unwrap();
+
+    let breach = publish_old_state(&scene, &old, node_id, funding).await;
+    bob.halt().await.unwrap();
+    scene.start_replicas().await.unwrap();
+    let (leader, _) = scene.leader().await.unwrap();
+    scene.bitcoind().mine(1).await.unwrap();
+    leader.process().logged("a peer has published a revoked commitment", PROMPT).await.unwrap();
+    assert!(leader.process().wait_exit(PROMPT).unwrap().success());
+    for amount_sat in [from_bob.amount_sat + 1, to_bob.amount_sat] {
+        scene.unconfirmed_spender("justice", output_of(&breach, amount_sat)).await.unwrap();
+    }
+    scene.mine_until_swept(3, |balance| balance.lightning_sat < before.lightning_sat).await.unwrap();
+    let gained = scene.balance().await.unwrap().onchain_confirmed_sat - before.onchain_confirmed_sat;
+    assert!(gained > channel.capacity_sat - 15_000, "we must take the whole channel, took {gained} sat");
+
+    let finds_damage = || String::from_utf8(scene.cli(&["doctor"]).stdout).unwrap().contains("channel-history-damaged");
+    assert!(!finds_damage());
+    database.execute("DELETE FROM holdfast.revoked_commitments", &[]).await.unwrap();
+    let is_found = async || Ok(Probe::when(finds_damage(), (), || "it finds no damage".into()));
+    scene.wait_for("the doctor to miss the rows", PROMPT, is_found).await.unwrap();
+}
+
+/// Returns a copy of bob's folder.
+async fn save_bob(scene: &Scene) -> PathBuf {
+    let (bob, old) = (scene.bob(), scene.folder().join("bob-of-old"));
+    bob.halt().await.unwrap();
+    copy(bob.storage(), &old).unwrap();
+    bob.resume().await.unwrap();
+    scene.channels_usable(2).await.unwrap();
+    old
+}
+
+/// Leaves our replicas stopped, because they would tell bob that his state is old.
+async fn publish_old_state(scene: &Scene, old: &Path, node_id: PublicKey, funding: OutPoint) -> Transaction {
+    let bob = scene.bob();
+    scene.stop_replicas().unwrap();
+    bob.halt().await.unwrap();
+    fs::remove_dir_all(bob.storage()).unwrap();
+    copy(old, bob.storage()).unwrap();
+    bob.resume().await.unwrap();
+    bob.close_channel(bob.channels()[0].user_channel_id, node_id, true).await.unwrap();
+    scene.unconfirmed_spender("the breach", funding).await.unwrap()
 }
 
 async fn succeeded(payer: &Counterparty, held: &Held) {

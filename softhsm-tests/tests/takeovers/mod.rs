@@ -4,6 +4,7 @@ mod cut_off;
 mod frozen;
 mod handover;
 mod hangs;
+mod history;
 mod kill;
 mod lost_answers;
 mod warm;

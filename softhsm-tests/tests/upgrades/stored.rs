@@ -4,7 +4,7 @@ use std::{fs, time::SystemTime};
 
 use bitcoin::{Block, consensus::encode::deserialize_hex};
 use holdfast_local::{Outcome, Probe, process::Launch, programs::Programs};
-use holdfast_softhsm_tests::{PROMPT, Scene};
+use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
@@ -55,8 +55,18 @@ async fn p8_a_node_of_a8d6b7c_continues() {
     continues("a8d6b7c").await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_a8d6b7c_opens_with_the_setting_that_moves_history() {
+    continues_with("a8d6b7c", "commits.move_history = true").await;
+}
+
 async fn continues(commit: &str) {
+    continues_with(commit, "").await;
+}
+
+async fn continues_with(commit: &str, settings: &str) {
     let scene = fixture::install(Programs::find().unwrap()).await;
+    add_to_configuration(scene.replicas()[0].configuration(), settings).unwrap();
     unpack(&scene, commit).await;
     scene.start_holdfast().await.unwrap();
     let backup: Value = serde_json::from_slice(&fs::read(scene.folder().join("channel-backup.json")).unwrap()).unwrap();

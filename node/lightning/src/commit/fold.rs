@@ -10,7 +10,7 @@ use lightning::{
         chaininterface::{BroadcasterInterface, ConfirmationTarget, FEERATE_FLOOR_SATS_PER_KW, FeeEstimator},
         channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
     },
-    sign::KeysManager,
+    sign::{InMemorySigner, KeysManager},
     util::{
         logger::{Logger, Record},
         ser::{Readable, ReadableArgs},
@@ -22,9 +22,7 @@ use super::{checkpoints::is_open, encode::encode};
 /// `stored` must have seen its funding. `None` unless its updates end at `update_id`, and the channel stays open.
 pub(super) fn fold(stored: LoadedMonitor, update_id: u64, checkpoint: Option<(Header, u32)>) -> Option<Vec<u8>> {
     let LoadedMonitor { full, updates, .. } = stored;
-    // These are not the node's keys. LDK encodes no signer, and uses it only to close the channel, which discards the copy.
-    let (keys, about) = (KeysManager::new(&[0; 32], 0, 0, true), full.len());
-    let (_, copy) = <(BlockHash, ChannelMonitor<_>)>::read(&mut full.as_slice(), (&keys, &keys)).ok()?;
+    let (copy, about) = (read_copy(&full)?, full.len());
     drop(full);
     for (id, bytes) in updates {
         if id <= copy.get_latest_update_id() {
@@ -41,6 +39,12 @@ pub(super) fn fold(stored: LoadedMonitor, update_id: u64, checkpoint: Option<(He
     }
     let is_quiet = is_open(&copy) && copy.get_and_clear_pending_monitor_events().is_empty();
     (is_quiet && copy.get_latest_update_id() == update_id).then(|| encode(&copy, about))
+}
+
+pub(super) fn read_copy(mut bytes: &[u8]) -> Option<ChannelMonitor<InMemorySigner>> {
+    // These are not the node's keys. LDK encodes no signer, and uses it only to close the channel, which discards the copy.
+    let keys = KeysManager::new(&[0; 32], 0, 0, true);
+    <(BlockHash, ChannelMonitor<_>)>::read(&mut bytes, (&keys, &keys)).ok().map(|(_, copy)| copy)
 }
 
 /// Keeps the copy from having any effect.

@@ -23,6 +23,7 @@ pub mod queue;
 pub mod revocations;
 pub mod stored;
 mod trace;
+pub(crate) mod trim;
 pub mod unrevoked;
 mod upcoming;
 mod update_counts;

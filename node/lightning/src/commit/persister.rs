@@ -12,7 +12,7 @@ use holdfast_encoding::{
     EncodedMonitor,
     update::{changes_commitments, has_claims, is_revocation},
 };
-use holdfast_model::{LoadedMonitor, MonitorKey, MonitorWrite, Snapshot};
+use holdfast_model::{Folded, LoadedMonitor, MonitorKey, MonitorWrite, Snapshot};
 use holdfast_signer_client::Ask;
 use lightning::{
     chain::{
@@ -30,6 +30,7 @@ use super::{
     encode::encode,
     fold::fold,
     queue::CommitQueue,
+    trim::trim,
     upcoming::asks,
 };
 
@@ -37,6 +38,8 @@ use super::{
 pub struct BufferedPersister {
     queue: Arc<CommitQueue>,
     schedule: Schedule,
+    /// Whether snapshots move the revoked commitments out of large monitors.
+    trims: bool,
     /// The stored state of each monitor.
     stored: Arc<Mutex<HashMap<ChannelId, Stored>>>,
     turns: Mutex<HashMap<ChannelId, Turn>>,
@@ -51,11 +54,13 @@ pub struct Schedule {
     pub blocks: u32,
     /// Payments would notice the write of a monitor with this many bytes.
     pub large_bytes: usize,
+    /// A batch with this many bytes of full writes takes no more. They share one value in Postgres, which ends at 1 GB.
+    pub batch_bytes: usize,
 }
 
 impl Default for Schedule {
     fn default() -> Self {
-        Self { updates: 100, blocks: 50, large_bytes: 1 << 20 }
+        Self { updates: 100, blocks: 50, large_bytes: 1 << 20, batch_bytes: 32 << 20 }
     }
 }
 
@@ -79,6 +84,7 @@ impl Turn {
 /// A monitor in the store: its last full encoding, and the updates on top of it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Stored {
+    /// A trim leaves this at the size of a large monitor, because a write of LDK's own would bring the history back.
     pub whole_bytes: usize,
     pub updates: u32,
     /// The height of the full encoding, if the channel was confirmed and open in it. Only then does a checkpoint apply.
@@ -112,7 +118,12 @@ impl BufferedPersister {
     }
 
     pub fn new(queue: Arc<CommitQueue>, schedule: Schedule) -> Self {
-        Self { queue, schedule, stored: Arc::default(), turns: Mutex::default() }
+        Self { queue, schedule, trims: false, stored: Arc::default(), turns: Mutex::default() }
+    }
+
+    /// Sets whether revoked commitments move out of the stored monitors.
+    pub fn moving_history(self, trims: bool) -> Self {
+        Self { trims, ..self }
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
@@ -141,13 +152,37 @@ impl BufferedPersister {
         MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
     }
 
+    /// Whether the next batch takes another full write.
+    fn has_room(&self) -> bool {
+        let bytes = |write: &MonitorWrite| if let MonitorWrite::Full { bytes, .. } = write { bytes.len() } else { 0 };
+        self.queue.pending().monitors.iter().map(bytes).sum::<usize>() < self.schedule.batch_bytes
+    }
+
+    /// Has the store write LDK's own monitor after the next commit. All its updates must have been pushed.
+    fn write_later<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
+        let channel_id = monitor.channel_id();
+        let bytes = encode(monitor, self.stored(&channel_id).whole_bytes);
+        // The store may drop the snapshot, so no checkpoint can rely on it.
+        let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at: None };
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
+        let trims = self.trims && self.is_large(stored);
+        let fold = Box::new(move |_| Some(folded(bytes.clone(), trims)));
+        let snapshot = Snapshot { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), fold };
+        self.queue.pending().snapshots.push(snapshot);
+        self.queue.wake();
+    }
+
+    fn is_large(&self, stored: Stored) -> bool {
+        stored.whole_bytes >= self.schedule.large_bytes
+    }
+
     fn stored(&self, channel_id: &ChannelId) -> Stored {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(channel_id).copied().unwrap_or_default()
     }
 
     /// Whether the store's copy of a monitor can be written in full in its place.
     fn is_folded(&self, stored: Stored) -> bool {
-        stored.whole_bytes >= self.schedule.large_bytes && stored.open_at.is_some()
+        self.is_large(stored) && stored.open_at.is_some()
     }
 
     /// Has the store [`fold`] a monitor after the next commit. All updates up to `update_id` must have been pushed.
@@ -157,35 +192,42 @@ impl BufferedPersister {
             stored.open_at = stored.open_at.map(|old| checkpoint.map_or(old, |(_, height)| height));
         });
         let all = self.stored.clone();
+        let Self { trims, schedule: Schedule { large_bytes, .. }, .. } = *self;
         let fold = Box::new(move |monitor: LoadedMonitor| {
-            let bytes = fold(monitor, update_id, checkpoint);
-            all.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| match &bytes {
-                Some(bytes) => stored.whole_bytes = bytes.len(),
+            let result = fold(monitor, update_id, checkpoint).map(|bytes| folded(bytes, trims));
+            all.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| match &result {
+                Some(result) => stored.whole_bytes = result.monitor.len().max(large_bytes),
                 // LDK's own monitor is written next time.
                 None => stored.open_at = None,
             });
-            bytes
+            result
         });
         self.queue.pending().snapshots.push(Snapshot { key: MonitorKey(channel_id.0), update_id, fold });
     }
 
-    /// Answers LDK's request for a full write. That is not urgent if it would add only blocks in which the channel stayed
-    /// open, because the next leader replays those.
+    /// Answers LDK's request for a full write. That is not urgent if it would add only blocks in which the monitor claims
+    /// nothing, because the next leader replays those.
     fn take_turn<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
         let (channel_id, block, is_open) = (monitor.channel_id(), monitor.current_best_block(), is_open(monitor));
         let update_id = monitor.get_latest_update_id();
+        let stored = self.stored(&channel_id);
+        // LDK goes on asking for four weeks after a channel's last claim.
+        let is_resting = !is_open && self.is_large(stored) && !monitor.has_pending_claims();
         let now = Turn { height: block.height, update_id };
         let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
-        let last = turns.get(&channel_id).filter(|_| is_open);
-        if last.is_some_and(|last| last.covers(&now, self.schedule.blocks)) {
+        let last = turns.get(&channel_id);
+        if (is_open || is_resting) && last.is_some_and(|last| last.covers(&now, self.schedule.blocks)) {
             return;
         }
-        let adds_only_blocks = last.is_some_and(|last| last.update_id == now.update_id);
+        let adds_only_blocks = last.is_none_or(|last| last.update_id == now.update_id);
         turns.insert(channel_id, now);
         drop(turns);
-        let stored = self.stored(&channel_id);
-        if !adds_only_blocks || !self.is_folded(stored) {
-            self.push(self.whole(monitor), None, vec![]);
+        if !adds_only_blocks || !is_open || !self.is_folded(stored) {
+            if adds_only_blocks && (is_resting || !self.has_room()) {
+                self.write_later(monitor);
+            } else {
+                self.push(self.whole(monitor), None, vec![]);
+            }
             return;
         }
         self.queue.kv(checkpoints::put(channel_id, block.block_hash));
@@ -201,6 +243,10 @@ impl BufferedPersister {
     fn is_whole_due(&self, Stored { whole_bytes, updates, .. }: Stored) -> bool {
         updates > self.schedule.updates && updates as usize > whole_bytes / Self::BYTES_PER_UPDATE
     }
+}
+
+fn folded(monitor: Vec<u8>, trims: bool) -> Folded {
+    if trims { trim(monitor) } else { Folded { monitor, moved: None } }
 }
 
 impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
@@ -244,7 +290,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         // The monitor has applied such an update, but with an error. Release 0.4 would not load it as an update.
         let is_refused = changes_commitments(&bytes) && !is_open(monitor);
         let (is_due, is_folded) = (self.is_whole_due(stored), !is_refused && self.is_folded(stored));
-        let write = if is_refused || is_due && !is_folded {
+        let write = if (is_refused || is_due && !is_folded) && self.has_room() {
             self.whole(monitor)
         } else {
             MonitorWrite::Update { key: MonitorKey(channel_id.0), update_id: update.update_id, bytes }
@@ -352,6 +398,19 @@ mod tests {
             assert_eq!(fold(LoadedMonitor { key, full: monitor.encode(), updates: vec![] }).is_some(), folds);
             persister.take_turn(&monitor);
             assert_eq!(persister.queue.pending().monitors.is_empty(), folds);
+        }
+    }
+
+    #[test]
+    fn full_writes_that_would_overfill_a_batch_go_beside_it() {
+        let monitor = monitor();
+        let schedule = Schedule { batch_bytes: 3 * monitor.encode().len(), ..Schedule::default() };
+        let persister = BufferedPersister::new(Arc::default(), schedule);
+        for _ in 0..2 {
+            (0..14).for_each(|_| persister.take_turn(&monitor));
+            let mut pending = persister.queue.pending();
+            assert_eq!([pending.monitors.len(), pending.snapshots.len()], [3, 11]);
+            pending.take();
         }
     }
 

@@ -1,9 +1,10 @@
 //! Follows the chain, and passes each block to the parts of the node in the order that they need.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
-use bitcoin::Network;
+use bitcoin::{Network, Transaction};
 use holdfast_chain::{Bitcoind, FeeEstimates, HeaderCache, Outbox, Position, explain, touching};
+use holdfast_encoding::is_commitment;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_wallet::Wallet;
 use lightning::{
@@ -15,6 +16,7 @@ use lightning_block_sync::{
     poll::{ChainPoller, ChainTip, ValidatedBlockHeader},
 };
 use tokio::{
+    sync::watch,
     task::block_in_place,
     time::{sleep, timeout},
 };
@@ -25,7 +27,7 @@ use crate::{
         fee_bumper::reorganised,
         spends::{ChannelSpends, watched},
     },
-    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitQueue},
+    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitQueue, trim::lacks},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
 };
 
@@ -45,6 +47,9 @@ pub struct Chain {
     pub outbox: Outbox,
     pub catch_up: CatchUp,
     pub fees: Arc<FeeEstimates>,
+    /// Turns true at a block with a commitment that a monitor [`lacks`]. The node follows the chain no further, so the
+    /// leader must hand over.
+    pub withholds: watch::Sender<bool>,
 }
 
 /// Where the blocks come from, and where to begin.
@@ -65,10 +70,24 @@ impl Chain {
         channels.unfunded.keep(&self.monitors.list_monitors());
         block_in_place(|| self.queue.with_state(|locked| channels.backups.refresh(locked)));
     }
+
+    /// Whether the node must not see the block with these transactions.
+    fn must_withhold<'a>(&self, txs: impl Iterator<Item = &'a Transaction>) -> bool {
+        let commitments: Vec<_> = txs.filter(|tx| is_commitment(tx)).collect();
+        let has_lack =
+            |id| self.monitors.get_monitor(id).is_ok_and(|one| lacks(&one, commitments.iter().copied()).is_some());
+        if !commitments.is_empty() && block_in_place(|| self.monitors.list_monitors().into_iter().any(has_lack)) {
+            self.withholds.send_replace(true);
+        }
+        *self.withholds.borrow()
+    }
 }
 
 impl Listen for Chain {
     fn block_connected(&self, block: &bitcoin::Block, height: u32) {
+        if self.must_withhold(block.txdata.iter()) {
+            return;
+        }
         block_in_place(|| {
             self.queue.with_state(|locked| {
                 self.events.ledger.before_block(locked, block);
@@ -116,6 +135,9 @@ impl Listen for Chain {
         txdata: &lightning::chain::transaction::TransactionData,
         height: u32,
     ) {
+        if self.must_withhold(txdata.iter().map(|(_, tx)| *tx)) {
+            return;
+        }
         block_in_place(|| {
             self.queue.with_state(|_| {
                 self.wallet.filtered_block_connected(header, txdata, height);
@@ -127,6 +149,9 @@ impl Listen for Chain {
     }
 
     fn blocks_disconnected(&self, fork: BestBlock) {
+        if *self.withholds.borrow() {
+            return;
+        }
         tracing::info!(height = fork.height, "the chain was reorganised above this height");
         block_in_place(|| {
             self.queue.with_state(|_| {
@@ -157,7 +182,7 @@ pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlo
     let Synced { bitcoind, source, network, mut headers, tip } = synced;
     let mut client = SpvClient::new(tip, ChainPoller::new(source.clone(), network), &mut headers, &chain);
     let mut stored = None;
-    loop {
+    while !*chain.withholds.borrow() {
         let ours = block_in_place(|| chain.manager.current_best_block());
         if stored.replace(ours) != Some(ours) {
             store_position(&chain, &bitcoind, ours);
@@ -177,6 +202,7 @@ pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlo
             }
         }
     }
+    pending().await
 }
 
 /// Tells the standbys how far their bitcoinds must have come before they may lead.

@@ -94,7 +94,8 @@ impl LightningNode {
     pub async fn assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
         let NodeParts { sources, announcement, outbound, metrics, acceptance, reserve, ceiling_sat, .. } = parts;
         let forwards = Arc::new(Forwards::new(Screening::new(acceptance.max_forward_percent, metrics.clone())));
-        let state = NodeState::load(sources, user_config(&acceptance), forwards.clone(), phases).await?;
+        let state =
+            NodeState::load(sources, user_config(&acceptance), forwards.clone(), &*parts.reader, phases).await?;
         let NodeState { core, journal, resume, channel_keys, source, headers, tip } = state;
         let common = Common::load(core, parts.term, parts.reader, metrics);
         let Core { shared, memory, restore, .. } = &common.core;
@@ -325,5 +326,6 @@ fn chain(core: &Core, events: Arc<Events>, outbox: Outbox) -> Chain {
         outbox,
         catch_up: CatchUp::new(shared.known_height()),
         fees: shared.fees.clone(),
+        withholds: Default::default(),
     }
 }

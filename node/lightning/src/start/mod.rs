@@ -9,6 +9,7 @@ pub mod load;
 pub mod monitors;
 pub mod phases;
 mod proofs;
+mod recall;
 mod reconfirm;
 mod reopen;
 mod restored;

@@ -5,7 +5,7 @@ use std::{panic::resume_unwind, sync::Arc, time::Duration};
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
 use holdfast_encoding::EncodedManager;
-use holdfast_model::{Caches, Loaded};
+use holdfast_model::{Caches, Loaded, Reader};
 use holdfast_proto::absence;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
@@ -23,6 +23,7 @@ use super::{
     load,
     monitors::ReadMonitor,
     phases::Phases,
+    recall::recall,
     resume::Resume,
     shared::Shared,
     stored::{Memory, Records, Routing, WalletOptions, load_sweeper, open_wallet},
@@ -106,6 +107,7 @@ impl NodeState {
         sources: Sources,
         config: UserConfig,
         forwards: Arc<Forwards>,
+        reader: &dyn Reader,
         phases: &mut Phases,
     ) -> Result<Self, StartError> {
         let Sources { network, keys, destinations, bitcoind, fees, mut headers, blocks, warm, loaded, .. } = sources;
@@ -121,7 +123,9 @@ impl NodeState {
         keys.set_awaits_peers(keys.info().start_height.is_some());
         restore.saw_old_copies(keys.info().old_copies.unwrap_or_default());
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
-        let persister = Arc::new(BufferedPersister::new(queue.clone(), sources.monitor_writes));
+        let persister = Arc::new(
+            BufferedPersister::new(queue.clone(), sources.monitor_writes).moving_history(sources.move_history),
+        );
         let logger = Arc::new(TracingLogger);
         // The signer may need the newest blocks to accept what follows.
         let source = Arc::new(SignerFirst::new(bitcoind.clone(), keys.clone()));
@@ -135,7 +139,7 @@ impl NodeState {
         phases.end("tip");
 
         warm.keys.bind(keys);
-        let monitors = block_in_place(|| warm.monitors.take_over(broadcaster, fees, logger))?;
+        let mut monitors = block_in_place(|| warm.monitors.take_over(broadcaster, fees, logger))?;
         let channel_keys: ChannelKeys = monitors.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
         phases.end("read-monitors");
 
@@ -195,14 +199,24 @@ impl NodeState {
             // The records of spends are committed together with the wallet, so they are at the same block.
             let watched = monitors.iter().flat_map(|read| outpoints(read.monitor.get_outputs_to_watch()));
             let spends = SpendsListener::new(memory.spends.clone(), watched);
-            let behind: Vec<(_, &(dyn Listen + Send + Sync))> = vec![
-                (manager.current_best_block().block_hash, &*manager),
-                (sweeper.current_best_block().block_hash, &*sweeper),
-                (wallet.best_block().block_hash, &*wallet),
-                (wallet.best_block().block_hash, &spends),
-            ];
-            sync(&CachedBlocks { source: &*source, cache: &blocks }, network, &mut headers, (&monitors, &parts), behind)
-                .await
+            let blocks = CachedBlocks { source: &*source, cache: &blocks };
+            let mut recalled = Vec::new();
+            loop {
+                let behind: Vec<(_, &(dyn Listen + Send + Sync))> = vec![
+                    (manager.current_best_block().block_hash, &*manager),
+                    (sweeper.current_best_block().block_hash, &*sweeper),
+                    (wallet.best_block().block_hash, &*wallet),
+                    (wallet.best_block().block_hash, &spends),
+                ];
+                let (tip, stopped) = sync(&blocks, network, &mut headers, (&monitors, &parts), &recalled, behind).await;
+                if stopped.is_empty() {
+                    break tip;
+                }
+                for (index, lack) in stopped {
+                    recall(&mut monitors[index].monitor, lack, reader, keys).await?;
+                    recalled.push(lack.txid);
+                }
+            }
         };
         phases.end("sync");
         // Erasing full blocks takes as long as a payment.

@@ -2,11 +2,11 @@
 
 use std::{
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
     time::Duration,
 };
 
-use bitcoin::{Block, BlockHash, Network, OutPoint, block::Header};
+use bitcoin::{Block, BlockHash, Network, OutPoint, Txid, block::Header};
 use holdfast_chain::{Bitcoind, BlockSummary, CachedBlocks, HeaderCache, explain};
 use holdfast_ops::outage::Outage;
 use lightning::{
@@ -24,7 +24,11 @@ use lightning_block_sync::{BlockData, BlockSource, Cache, init::synchronize_list
 use super::monitors::ReadMonitor;
 use crate::{
     channels::{fee_bumper::reorganised, spends::outpoints},
-    commit::{checkpoints, kv::BufferedKv},
+    commit::{
+        checkpoints,
+        kv::BufferedKv,
+        trim::{Lack, lacks},
+    },
     run::{
         catch_up::{CatchUp, KnownHeight},
         signer_first::SignerFirst,
@@ -46,6 +50,9 @@ struct MonitorListener<'a, S: EcdsaChannelSigner, B, F, L> {
     watched: Mutex<Vec<OutPoint>>,
     /// Of the block that all monitors get at the moment.
     summary: &'a Mutex<Option<(Header, BlockSummary)>>,
+    recalled: &'a [Txid],
+    /// Once this is set, the monitor stays where it is.
+    lack: OnceLock<Lack>,
 }
 
 impl<S: EcdsaChannelSigner, B, F, L> MonitorListener<'_, S, B, F, L> {
@@ -70,7 +77,11 @@ where
 
     fn filtered_block_connected(&self, header: &Header, txdata: &TransactionData, height: u32) {
         let MonitorParts { broadcaster, fees, logger, .. } = self.parts;
-        if !self.catch_up.skips((header, height), !txdata.is_empty()) {
+        let new_lack = lacks(self.monitor, txdata.iter().map(|(_, tx)| *tx));
+        if let Some(lack) = new_lack.filter(|lack| !self.recalled.contains(&lack.txid)) {
+            self.lack.get_or_init(|| lack);
+        }
+        if self.lack.get().is_none() && !self.catch_up.skips((header, height), !txdata.is_empty()) {
             let more = self.monitor.block_connected(header, txdata, height, broadcaster.clone(), fees.clone(), logger);
             if !more.is_empty() || !txdata.is_empty() {
                 *lock(&self.watched) = outpoints(self.monitor.get_outputs_to_watch());
@@ -79,6 +90,9 @@ where
     }
 
     fn blocks_disconnected(&self, fork: BestBlock) {
+        if self.lack.get().is_some() {
+            return;
+        }
         let MonitorParts { broadcaster, fees, logger, .. } = self.parts;
         if let Some((header, height)) = self.catch_up.take_skipped() {
             self.monitor.block_connected(&header, &[], height, broadcaster.clone(), fees.clone(), logger);
@@ -152,13 +166,17 @@ pub(super) async fn skip_to_checkpoints<S, B, F, L>(
 }
 
 /// Brings the monitors and the `others` to the tip. After a failure, each continues from the block that it has reached.
-pub async fn sync<S, B, F, L>(
+///
+/// A monitor stops before a commitment that it [`lacks`], unless that is among the `recalled` ones. The result lists each
+/// such monitor by its index.
+pub(super) async fn sync<S, B, F, L>(
     blocks: &CachedBlocks<'_, impl BlockSource>,
     network: Network,
     headers: &mut HeaderCache,
     (monitors, parts): (&[ReadMonitor<S>], &MonitorParts<B, F, L>),
+    recalled: &[Txid],
     others: Vec<(BlockHash, &(dyn Listen + Send + Sync))>,
-) -> ValidatedBlockHeader
+) -> (ValidatedBlockHeader, Vec<(usize, Lack)>)
 where
     S: EcdsaChannelSigner + Send,
     B: Deref<Target: BroadcasterInterface> + Clone + Sync,
@@ -169,7 +187,7 @@ where
     for ReadMonitor { monitor, .. } in monitors {
         let watched = Mutex::new(outpoints(monitor.get_outputs_to_watch()));
         let catch_up = CatchUp::new(Arc::clone(&parts.known_height));
-        let listener = MonitorListener { monitor, parts, catch_up, watched, summary };
+        let listener = MonitorListener { monitor, parts, catch_up, watched, summary, recalled, lack: OnceLock::new() };
         listeners.push((monitor.current_best_block().block_hash, listener));
     }
     // The monitors are up to fifty blocks behind. Few of these concern any of them, and the others are not even fetched.
@@ -192,13 +210,16 @@ where
         }
     }
 
-    let listeners = listeners.iter().map(|(at, listener)| (*at, listener as &(dyn Listen + Send + Sync)));
-    let tracked: Vec<Tracked<'_>> = others.into_iter().chain(listeners).map(Tracked::new).collect();
+    let of_monitors = listeners.iter().map(|(at, listener)| (*at, listener as &(dyn Listen + Send + Sync)));
+    let tracked: Vec<Tracked<'_>> = others.into_iter().chain(of_monitors).map(Tracked::new).collect();
     let outage = Outage::default();
     loop {
         let behind = tracked.iter().map(|t| (t.at(), t)).collect();
         match synchronize_listeners(blocks, network, headers, behind).await {
-            Ok(tip) => return tip,
+            Ok(tip) => {
+                let stopped = listeners.iter().enumerate().filter_map(|(at, (_, one))| Some((at, *one.lack.get()?)));
+                return (tip, stopped.collect());
+            }
             Err(error) => {
                 if outage.failed() {
                     tracing::warn!(error = explain(error), "bitcoind is unavailable; the takeover waits for it");

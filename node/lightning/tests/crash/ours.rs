@@ -48,6 +48,7 @@ pub struct Surroundings {
     pub fees: Arc<FeeEstimates>,
     pub zero_conf_peers: BTreeSet<PublicKey>,
     pub monitor_writes: Schedule,
+    pub move_history: bool,
     /// The last report that the signers have acknowledged.
     pub progress: Arc<Mutex<Progress>>,
 }
@@ -95,7 +96,7 @@ fn counted(metrics: &NodeMetrics) -> u64 {
 
 impl Ours {
     pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
-        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, progress } = around;
+        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, move_history, progress } = around;
         let Standby { mut warm, copy, headers, blocks } = standby;
         let life = Life::begin(bitcoind.runtime.handle());
         bitcoind.show();
@@ -116,7 +117,7 @@ impl Ours {
             progress: *progress.lock().unwrap(),
             deposit_confirmations: 1,
             monitor_writes: *monitor_writes,
-            move_history: true,
+            move_history: *move_history,
         };
         let parts = NodeParts {
             term: keys.term,

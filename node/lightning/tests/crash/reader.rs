@@ -8,8 +8,9 @@ use std::{
 
 use async_trait::async_trait;
 use holdfast_model::{
-    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, NotCached,
-    OfferRow, Opening, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Reader,
+    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey,
+    MovedCommitments, NotCached, OfferRow, Opening, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus,
+    ReadError, Reader, Recalled,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -23,13 +24,30 @@ pub struct Invoices {
     pub key_reads: Mutex<usize>,
     /// How many queries of any kind the node has made. Each is one statement in Postgres.
     pub reads: Mutex<u64>,
+    pub histories: Mutex<BTreeMap<MonitorKey, History>>,
+    /// How often the node has asked for a revoked commitment.
+    pub recalls: Mutex<u64>,
+}
+
+/// The revoked commitments that have left a channel's monitor.
+#[derive(Clone, Default)]
+pub struct History {
+    pub count: u64,
+    pub rows: Vec<MovedCommitments>,
 }
 
 impl Invoices {
     pub fn back_up(&self) -> Self {
         let rows = Mutex::new(self.rows.lock().unwrap().clone());
         let failed_attempts = Mutex::new(self.failed_attempts.lock().unwrap().clone());
-        Self { rows, failed_attempts, keys: Mutex::new(self.keys.lock().unwrap().clone()), ..Self::default() }
+        let histories = Mutex::new(self.histories.lock().unwrap().clone());
+        Self {
+            rows,
+            failed_attempts,
+            histories,
+            keys: Mutex::new(self.keys.lock().unwrap().clone()),
+            ..Self::default()
+        }
     }
 
     pub fn sent(&self, payment_id: [u8; 32]) -> Option<PaymentRow> {
@@ -101,6 +119,17 @@ impl Reader for Invoices {
         *self.reads.lock().unwrap() += 1;
         let rows = self.rows.lock().unwrap();
         Ok([false, true].into_iter().filter_map(|is_outbound| rows.get(&(payment_id, is_outbound)).cloned()).collect())
+    }
+
+    async fn revoked_commitment(&self, channel: MonitorKey, number: u64) -> Recalled {
+        *self.recalls.lock().unwrap() += 1;
+        let History { count, mut rows } = self.histories.lock().unwrap().get(&channel).cloned().unwrap_or_default();
+        rows.retain(|row| row.numbers.contains(&number));
+        match rows.is_empty() {
+            false => Recalled::Rows(rows.into_iter().map(|row| row.bytes).collect()),
+            true if number < count => Recalled::Lost,
+            true => Recalled::NotMoved,
+        }
     }
 
     /// The harness has no gateway that demands receipts.

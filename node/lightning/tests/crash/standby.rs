@@ -85,7 +85,7 @@ fn contents(monitors: &[ReadMonitor<RemoteChannelSigner>]) -> impl PartialEq + u
 
 /// Keeps what it gets to broadcast.
 #[derive(Default)]
-struct Recorded(Mutex<Vec<Transaction>>);
+pub struct Recorded(pub Mutex<Vec<Transaction>>);
 
 impl BroadcasterInterface for Recorded {
     fn broadcast_transactions(&self, transactions: &[&Transaction]) {

@@ -9,8 +9,8 @@ use bitcoin::Txid;
 use holdfast_encoding::{EncodedManager, EncodedMonitor, update};
 use holdfast_lightning::gossip::scid;
 use holdfast_model::{
-    Account, Batch, Direction, Effect, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey, MonitorVersion,
-    MonitorWrite, PaymentPart, PaymentStatus, Shelf, Snapshot, Versions,
+    Account, Batch, Direction, Effect, Folded, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey,
+    MonitorVersion, MonitorWrite, PaymentPart, PaymentStatus, Shelf, Snapshot, Versions,
 };
 use lightning::ln::channel_state::ChannelDetails;
 
@@ -101,7 +101,14 @@ impl Memory {
         for (Snapshot { key, update_id, fold }, written) in self.compacting.drain(..) {
             if let Some(monitor) = self.monitors.get_mut(&key).filter(|monitor| monitor.written == written) {
                 let updates = monitor.updates.iter().filter(|(id, _)| *id <= update_id).cloned().collect();
-                let Some(bytes) = fold(LoadedMonitor { key, full: monitor.full.clone(), updates }) else { continue };
+                let stored = LoadedMonitor { key, full: monitor.full.clone(), updates };
+                let Some(Folded { monitor: bytes, moved }) = fold(stored) else { continue };
+                if let Some(moved) = moved {
+                    let mut histories = self.invoices.histories.lock().unwrap();
+                    let history = histories.entry(key).or_default();
+                    history.count = history.count.max(moved.numbers.end);
+                    history.rows.push(moved);
+                }
                 (monitor.full, monitor.written) = (bytes, (self.commits, update_id));
                 monitor.updates.retain(|(id, _)| *id > update_id);
                 self.snapshots += 1;
@@ -202,7 +209,7 @@ impl Memory {
 fn is_understood(batch: &Batch) -> bool {
     let is_read = |write: &MonitorWrite| match write {
         MonitorWrite::Full { bytes, .. } => {
-            EncodedMonitor::parse(bytes).is_some_and(|read| read.offered_htlcs().is_some())
+            EncodedMonitor::parse(bytes).is_some_and(|read| read.commitments.offered_htlcs().is_some())
         }
         MonitorWrite::Update { bytes, .. } => update::is_off_chain(bytes) || !update::changes_commitments(bytes),
         MonitorWrite::Archive { .. } => true,

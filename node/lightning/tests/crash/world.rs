@@ -4,6 +4,7 @@ mod absences;
 mod batches;
 mod blocks;
 mod books;
+mod breaches;
 mod checkpoints;
 mod clocks;
 mod closes;
@@ -253,9 +254,10 @@ impl World {
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),
             zero_conf_peers: BTreeSet::new(),
             monitor_writes: match plan.large_monitors {
-                true => Schedule { updates: 10, blocks: 5, large_bytes: 0 },
+                true => Schedule { updates: 10, blocks: 5, large_bytes: 0, ..Schedule::default() },
                 false => Schedule::default(),
             },
+            move_history: true,
         };
         let store = Memory::default();
         let ours = Ours::start(&around, signer.keys(0), &store, Standby::default(), plan.order);

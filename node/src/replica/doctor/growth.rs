@@ -19,6 +19,8 @@ const FEW_DAYS: i64 = 30;
 const LARGE_BYTES: u64 = 80_000_000;
 /// While a replica's memory runs out, smaller histories are worth replacing too.
 pub(super) const NOTABLE_BYTES: u64 = 10_000_000;
+/// For a penalty, a watchtower searches all HTLCs that the channel has had, while its other claims wait. These take minutes.
+pub(super) const MANY_HTLCS: u64 = 100_000_000;
 
 /// What a replica measures itself. The signers keep their own trends.
 ///
@@ -104,9 +106,14 @@ pub(super) fn judge(forecasts: &[Forecast], histories: &[ChannelHistory]) -> Vec
         forecasts.iter().filter_map(|forecast| resources.iter().find_map(|it| it.judge(forecast))).collect();
     let lacks_memory = all.iter().any(|found| found.check == REPLICA_MEMORY.check.name);
     let least_bytes = if lacks_memory { NOTABLE_BYTES } else { LARGE_BYTES };
-    for ChannelHistory { channel_id, bytes } in histories.iter().filter(|history| history.bytes >= least_bytes) {
-        let finding = format!("its history takes {}", quantity(signed(*bytes), "bytes"));
-        all.push(HISTORY.found(&format!("channel {}", hex::encode(channel_id)), finding));
+    for ChannelHistory { channel_id, bytes, moved_htlcs } in histories {
+        let channel = format!("channel {}", hex::encode(channel_id));
+        if *bytes >= least_bytes {
+            all.push(HISTORY.found(&channel, format!("its history takes {}", quantity(signed(*bytes), "bytes"))));
+        }
+        if *moved_htlcs >= MANY_HTLCS {
+            all.push(HTLCS.found(&channel, format!("it has had {} million HTLCs", moved_htlcs / 1_000_000)));
+        }
     }
     all
 }
@@ -157,6 +164,12 @@ const HISTORY: Check = Check {
     name: "channel-history",
     severity: Risk,
     risk: "it grows with each payment, in every replica's memory. Takeovers slow down, and its close holds up payments",
+    remedy: "set commits.move_history, or replace the channel: docs/reference/older-nodes.md#history-in-memory",
+};
+const HTLCS: Check = Check {
+    name: "channel-htlcs",
+    severity: Risk,
+    risk: "a watchtower would search them for minutes to punish the peer, while its other claims wait",
     remedy: "open a new channel, and close this one: docs/how-to/doctor.md#replace-a-channel",
 };
 const REPLICA_MEMORY: Resource = Resource {
@@ -288,7 +301,7 @@ mod tests {
     #[test]
     fn large_histories_are_named_and_smaller_ones_too_while_memory_runs_out() {
         let histories = [(1, LARGE_BYTES), (2, LARGE_BYTES - 1), (3, NOTABLE_BYTES - 1)]
-            .map(|(id, bytes)| ChannelHistory { channel_id: [id; 32], bytes });
+            .map(|(id, bytes)| ChannelHistory { channel_id: [id; 32], bytes, moved_htlcs: 0 });
         let found = |limit| {
             let facts = |hour| Facts { memory: Some(hour * MB), memory_limit: Some(limit), ..Facts::default() };
             judge(&after(30, facts), &histories)
@@ -298,6 +311,14 @@ mod tests {
         assert_eq!(ample[0].subject, format!("channel {}", "01".repeat(32)));
         assert_eq!(ample[0].finding, "its history takes 80 MB");
         assert_eq!(checks(&found(500 * MB)), "replica-memory channel-history channel-history");
+    }
+
+    #[test]
+    fn a_channel_with_a_small_monitor_is_named_once_the_watchtower_would_search_too_long() {
+        let found = |moved_htlcs| judge(&[], &[ChannelHistory { channel_id: [1; 32], bytes: 9000, moved_htlcs }]);
+        assert_eq!(found(MANY_HTLCS - 1), []);
+        assert_eq!(checks(&found(MANY_HTLCS)), "channel-htlcs");
+        assert_eq!(found(MANY_HTLCS)[0].finding, "it has had 100 million HTLCs");
     }
 
     #[test]

@@ -9,6 +9,7 @@ mod fronts;
 mod groups;
 mod growth;
 mod guard;
+mod history;
 mod leader;
 pub(super) mod leaderless;
 mod loss;
@@ -41,7 +42,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(super) use self::{clients::GatewayCertificates, groups::GatewaySettings, growth::Trends};
+pub(super) use self::{clients::GatewayCertificates, groups::GatewaySettings, growth::Trends, history::HistoryCheck};
 use self::{
     clients::Screening,
     rehearsals::{Attempt, Problem},
@@ -136,7 +137,8 @@ impl Replica {
             )
         });
         let recheck = OptionFuture::from(self.node().is_none().then(|| timeout(PATIENCE, self.rechecks.ask())));
-        let (_, servers, signers, leading, audits, export, clients, trends, histories) = tokio::join!(
+        let damage = OptionFuture::from(self.node().map(|_| self.history_check.findings(config)));
+        let (_, servers, signers, leading, audits, export, clients, trends, histories, damage) = tokio::join!(
             recheck,
             join_all(servers),
             join_all(signers),
@@ -145,7 +147,8 @@ impl Replica {
             self.rehearse_export(),
             timeout(PATIENCE, self.examine_clients()),
             timeout(PATIENCE, self.reader.records(LightningNode::TRENDS)),
-            timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES))
+            timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES, growth::MANY_HTLCS)),
+            damage
         );
         let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
         let mut attempts = Attempt::of_signers(&signers);
@@ -172,6 +175,7 @@ impl Replica {
         forecasts.extend(growth::of_signers(&signers));
         // If Postgres does not answer, another finding says so.
         findings.extend(growth::judge(&forecasts, &histories.ok().and_then(Result::ok).unwrap_or_default()));
+        findings.extend(damage.unwrap_or_default());
         let tls = &self.config.tls;
         findings.extend(
             Credentials::load(&tls.certificate, &tls.key, &tls.ca)

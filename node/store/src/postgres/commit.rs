@@ -7,7 +7,8 @@ use std::sync::{OnceLock, mpsc::Sender};
 use bitcoin::Network;
 use holdfast_model::{Batch, CommitError, Loaded, MonitorKey, Snapshot, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
-use tokio::{sync::Mutex, time::timeout};
+use tokio::sync::{Mutex, watch};
+use tokio::time::timeout;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
@@ -15,6 +16,7 @@ use tokio_postgres::{Client, Statement};
 use super::chunks::{self, Difference, Hashes, Tree};
 use super::migrate::{self, SchemaState};
 use super::purpose;
+use super::revoked::MovedBytes;
 use super::rows::Rows;
 use super::snapshots::{self, Replacement};
 use super::{NEWEST_BATCH, StoreError, from_bigint, load, saw_batch, sequences};
@@ -35,6 +37,7 @@ pub struct PgStore {
     newest_batch: AtomicU64,
     stats: StoreStats,
     snapshots: OnceLock<Sender<Replacement>>,
+    moved: watch::Sender<MovedBytes>,
 }
 
 /// Counts since the store was opened.
@@ -131,6 +134,12 @@ impl PgStore {
         self.newest_batch.load(Ordering::Relaxed)
     }
 
+    /// Completes once this many bytes of revoked commitments have left the stored monitors in this term.
+    pub async fn until_moved(&self, bytes: usize) {
+        // Cannot fail, because `self` has the sender.
+        let _ = self.moved.subscribe().wait_for(|moved| moved.total >= bytes).await;
+    }
+
     pub fn term(&self) -> u64 {
         from_bigint(self.term)
     }
@@ -197,6 +206,7 @@ impl PgStore {
             newest_batch: AtomicU64::new(from_bigint(sequence)),
             stats: StoreStats::default(),
             snapshots: OnceLock::new(),
+            moved: watch::Sender::default(),
         }))
     }
 
@@ -378,7 +388,8 @@ impl Store for PgStore {
         };
         patience.over();
         let Some(version) = version else { return };
-        let replacements = self.snapshots.get_or_init(|| snapshots::writer(self.config.clone(), self.term));
+        let replacements =
+            self.snapshots.get_or_init(|| snapshots::writer(self.config.clone(), self.term, self.moved.clone()));
         // Fails only after a panic, which ends the process.
         _ = replacements.send(Replacement { snapshot, batch: writer.sequence, version });
     }

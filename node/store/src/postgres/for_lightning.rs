@@ -4,12 +4,12 @@ use std::collections::HashSet;
 
 use async_trait::async_trait;
 use holdfast_model::{
-    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, OfferRow, Opening,
-    PartRow, PaymentFilter, PaymentRow, ReadError, Reader,
+    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow,
+    Opening, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
-use super::read::PgReader;
+use super::{read::PgReader, revoked};
 
 #[async_trait]
 impl Reader for PgReader {
@@ -48,6 +48,10 @@ impl Reader for PgReader {
 
     async fn known_channels(&self, channels: &[([u8; 32], [u8; 33])]) -> Result<HashSet<[u8; 32]>, ReadError> {
         PgReader::known_channels(self, channels).await
+    }
+
+    async fn revoked_commitment(&self, channel: MonitorKey, number: u64) -> Recalled {
+        revoked::recall(&self.config, channel, number).await
     }
 
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {

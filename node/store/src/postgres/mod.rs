@@ -30,6 +30,7 @@ mod presence;
 pub(crate) mod purpose;
 mod read;
 mod receipts;
+mod revoked;
 mod rows;
 mod scopes;
 pub(crate) mod sequences;
@@ -50,6 +51,7 @@ pub use migrate::migrate;
 pub use presence::{Presence, PresenceRow};
 pub use read::{ChannelHistory, LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
 pub use receipts::ReceiptRow;
+pub use revoked::damaged_histories;
 pub use servers::ServerFacts;
 
 /// Why the leader's store cannot be opened or loaded. An unavailable server is not an error: the store waits for it.

@@ -23,7 +23,7 @@ use super::text::given;
 /// Postgres runs the statements of a connection one after another, and a list can take seconds. So lists have a connection
 /// of their own, and delay no payment, lookup or health check.
 pub struct PgReader {
-    config: PgConfig,
+    pub(super) config: PgConfig,
     main: Link,
     lists: Link,
     list_turns: Semaphore,
@@ -71,11 +71,14 @@ pub struct LeadershipView {
     pub history: Vec<TakeoverRow>,
 }
 
-/// The size of a channel's monitor, which keeps every old state of the channel.
+/// How much is stored about the old states of a channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChannelHistory {
     pub channel_id: [u8; 32],
+    /// The size of its monitor, which every replica loads.
     pub bytes: u64,
+    /// About how many HTLCs have moved out of the monitor.
+    pub moved_htlcs: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -271,16 +274,22 @@ impl PgReader {
             .ok_or_else(|| ReadError::Broken("Postgres gave no database size".into()))
     }
 
-    /// The channels that have not closed, and whose monitor had at least this size at its last full write. Largest first.
-    pub async fn large_histories(&self, least_bytes: u64) -> Result<Vec<ChannelHistory>, ReadError> {
+    /// The channels that have not closed, and whose history has reached one of these sizes. Largest monitor first.
+    pub async fn large_histories(&self, bytes: u64, moved_htlcs: u64) -> Result<Vec<ChannelHistory>, ReadError> {
         // Postgres knows the length without reading the value.
-        let sql = "SELECT channel_id, octet_length(bytes)::bigint FROM holdfast.monitors m
-            WHERE archived_at IS NULL AND octet_length(bytes) >= $1::bigint
+        let sql = "SELECT channel_id, octet_length(bytes)::bigint, moved_htlcs FROM holdfast.monitors m
+            WHERE archived_at IS NULL AND (octet_length(bytes) >= $1::bigint OR moved_htlcs >= $2)
                 AND NOT EXISTS (SELECT FROM holdfast.channels c WHERE c.channel_id = m.channel_id AND state = 'closed')
             ORDER BY 2 DESC, 1";
-        let decode =
-            |row: &Row| Ok(ChannelHistory { channel_id: array(row.try_get(0)?)?, bytes: from_bigint(row.try_get(1)?) });
-        self.rows(sql, &[&i64::try_from(least_bytes).unwrap_or(i64::MAX)], decode).await
+        let decode = |row: &Row| {
+            Ok(ChannelHistory {
+                channel_id: array(row.try_get(0)?)?,
+                bytes: from_bigint(row.try_get(1)?),
+                moved_htlcs: from_bigint(row.try_get(2)?),
+            })
+        };
+        let [bytes, moved_htlcs] = [bytes, moved_htlcs].map(|least| i64::try_from(least).unwrap_or(i64::MAX));
+        self.rows(sql, &[&bytes, &moved_htlcs], decode).await
     }
 
     /// Runs a query. If the connection broke, tries once more on a new one.

@@ -188,7 +188,7 @@ async fn p10_a_query_of_the_leader_that_waits_for_a_locked_table_is_seen() {
     assert!(!observer.activity("second").await.unwrap().leader_waits_for_table);
 
     let own = PgReader::of_primary(server.config());
-    let query = tokio::spawn(async move { own.large_histories(0).await });
+    let query = tokio::spawn(async move { own.large_histories(0, 0).await });
     until(&server.admin().await, "SELECT EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
     assert!(observer.activity("second").await.unwrap().leader_waits_for_table);
     admin.batch_execute("ROLLBACK").await.unwrap();

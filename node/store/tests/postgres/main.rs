@@ -26,6 +26,7 @@ mod payments;
 mod plans;
 mod receipts;
 mod refusals;
+mod revoked;
 mod server;
 mod store;
 mod upgrade;

@@ -1,8 +1,8 @@
 use std::time::Duration;
 
 use holdfast_model::{
-    Batch, ChannelState, CommitError, Direction, Effect, ForwardFilter, KvKey, KvWrite, MonitorKey, MonitorWrite,
-    PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
+    Batch, ChannelState, CommitError, Direction, Effect, Folded, ForwardFilter, KvKey, KvWrite, MonitorKey,
+    MonitorWrite, PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
 };
 use holdfast_store::postgres::{NodeIdentity, PgCertificate, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError};
 use tokio::time::timeout;
@@ -19,6 +19,10 @@ pub fn put(name: &str, value: &[u8]) -> KvWrite {
 
 pub fn payment(hash: u8, direction: Direction, status: PaymentStatus) -> PaymentChange {
     PaymentChange::of_hash([hash; 32], direction, PaymentKind::Bolt11, status)
+}
+
+fn snapshot() -> Folded {
+    Folded { monitor: vec![b's'], moved: None }
 }
 
 fn effects(effects: impl IntoIterator<Item = PaymentChange>) -> Batch {
@@ -59,7 +63,7 @@ async fn large_histories_are_listed_until_their_channels_close() {
         let insert = "INSERT INTO holdfast.channels (channel_id, user_channel_id, state) VALUES ($1, $2, $3)";
         admin.execute(insert, &[&vec![id; 32], &vec![id; 16], &state]).await.unwrap();
     }
-    let large = PgReader::new(server.config()).large_histories(10_000).await.unwrap();
+    let large = PgReader::new(server.config()).large_histories(10_000, 1).await.unwrap();
     assert_eq!(large.iter().map(|it| (it.channel_id[0], it.bytes)).collect::<Vec<_>>(), [(3, 30_000), (2, 10_000)]);
 }
 
@@ -102,7 +106,7 @@ async fn a_snapshot_holds_up_no_batch_and_replaces_nothing_newer() {
 
     blocker.batch_execute("BEGIN; SELECT FROM holdfast.monitors ORDER BY channel_id LIMIT 1 FOR UPDATE").await.unwrap();
     let fold =
-        |stored: holdfast_model::LoadedMonitor| (stored.full == b"a" && stored.updates.len() == 1).then(|| vec![b's']);
+        |stored: holdfast_model::LoadedMonitor| (stored.full == b"a" && stored.updates.len() == 1).then(snapshot);
     for key in keys {
         store.compact(Snapshot { key, update_id: 1, fold: Box::new(fold) }).await;
     }
@@ -131,7 +135,7 @@ async fn a_snapshot_is_stored_although_its_sessions_end() {
     admin.batch_execute(end_writers).await.unwrap();
     // A monitor without a row must not hold up the batches.
     for key in [key, MonitorKey([2; 32])] {
-        let snapshot = Snapshot { key, update_id: 0, fold: Box::new(|_| Some(vec![b's'])) };
+        let snapshot = Snapshot { key, update_id: 0, fold: Box::new(|_| Some(self::snapshot())) };
         timeout(Duration::from_secs(60), store.compact(snapshot)).await.unwrap();
     }
     until(&admin, "SELECT count(*) > 0 FROM pg_locks WHERE NOT granted").await;

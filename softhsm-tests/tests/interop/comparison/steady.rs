@@ -9,7 +9,7 @@ use std::{
 use anyhow::{Result, bail, ensure};
 use futures::future::{join_all, try_join_all};
 use holdfast_local::{Replica, postgres::Postgres, process::Process, used::Used, wait::unanswered};
-use holdfast_softhsm_tests::rest::Rest;
+use holdfast_softhsm_tests::{add_to_configuration, rest::Rest};
 use tokio::time::sleep;
 
 use super::{
@@ -103,8 +103,7 @@ async fn beside_lnd() -> Result<()> {
 
 async fn set_interval(leader: &Replica, interval_ms: u32) -> Result<()> {
     leader.stop()?;
-    let settings = fs::read_to_string(leader.configuration())?;
-    fs::write(leader.configuration(), format!("{settings}\n[commits]\ninterval_ms = {interval_ms}\n"))?;
+    add_to_configuration(leader.configuration(), &format!("commits.interval_ms = {interval_ms}"))?;
     leader.start().await
 }
 

@@ -130,7 +130,9 @@ pub fn lacks_fronts(answer: &DiagnoseResponse) -> bool {
 fn is_broken(found: &Finding) -> bool {
     let is_down = ["postgres-down", "postgres-lock", "guard-down", "screener-none", "webhook-unattended"]
         .contains(&found.check.as_str());
-    found.severity() == FindingSeverity::Outage || (is_down && found.severity() == FindingSeverity::Risk)
+    let is_damaged = found.check == "channel-history-damaged";
+    found.severity() == FindingSeverity::Outage
+        || ((is_down || is_damaged) && found.severity() == FindingSeverity::Risk)
 }
 
 fn can_sign(info: &GetNodeInfoResponse) -> Result<String, String> {
@@ -181,6 +183,13 @@ mod tests {
         ] {
             assert!(can_act(&broken).is_err(), "{broken:?}");
         }
+    }
+
+    #[test]
+    fn a_drill_fails_if_the_history_of_a_channel_is_damaged() {
+        let severity = FindingSeverity::Risk.into();
+        assert!(is_broken(&Finding { check: "channel-history-damaged".into(), severity, ..Default::default() }));
+        assert!(!is_broken(&Finding { check: "channel-history".into(), severity, ..Default::default() }));
     }
 
     #[test]

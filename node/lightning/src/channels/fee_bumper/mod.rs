@@ -207,7 +207,9 @@ impl FeeBumper {
             let on_close = balances.iter().filter(|balance| matches!(balance, Balance::ClaimableOnChannelClose { .. }));
             let has_htlcs = fees.is_urgent.get();
             let offered = match has_htlcs && on_close.clone().next().is_some() {
-                true => EncodedMonitor::parse(&monitor.encode()).and_then(|encoded| encoded.offered_htlcs()),
+                true => {
+                    EncodedMonitor::parse(&monitor.encode()).and_then(|encoded| encoded.commitments.offered_htlcs())
+                }
                 false => None,
             };
             let balance_sat = on_close.map(Balance::claimable_amount_satoshis).sum();

@@ -164,7 +164,7 @@ impl ClosedChannels {
         for settled in &monitor.preimages {
             offered.remove(&settled.hash[..]);
         }
-        Some(monitor.htlc_hashes().filter_map(|hash| offered.remove(hash)).flatten().collect())
+        Some(monitor.commitments.htlc_hashes().filter_map(|hash| offered.remove(hash)).flatten().collect())
     }
 
     fn store(&self, channel: ChannelId, htlcs: &[Unsettled]) {

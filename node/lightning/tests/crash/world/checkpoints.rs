@@ -9,6 +9,8 @@ use crate::{commits::Order, figures::Plan, plan};
 #[test]
 fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own() {
     let mut world = World::new(Plan { large_monitors: true, ..plan(2, Order::Right) });
+    world.around.move_history = false;
+    world.crash();
     let mut own = Vec::new();
     // LDK encodes its tables in any order.
     let sorted = |mut bytes: Vec<u8>| {
