@@ -1,7 +1,7 @@
 //! Splits lists into pages that stay below gRPC's limit of 4 MB. A page token is a position in the list's order and not
 //! a count, so that changes between two pages neither hide nor repeat other items.
 
-use holdfast_model::LazyList;
+use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{error::Error, node::v1};
 
 /// Identifies a call and its filters. Every page token starts with it, so that we reject a token from another query
@@ -60,7 +60,7 @@ macro_rules! paged {
 paged! {
     "ListAddresses" ListAddressesRequest { page_size page_token }
     "ListUtxos" ListUtxosRequest { page_size page_token }
-    "ListTransactions" ListTransactionsRequest { page_size page_token }
+    "ListTransactions" ListTransactionsRequest { page_size page_token skip_count }
     "ListWithdrawals" ListWithdrawalsRequest { page_size page_token }
     "ListLabels" ListLabelsRequest { page_size page_token }
     "ListBlockedNodes" ListBlockedNodesRequest { page_size page_token }
@@ -161,7 +161,29 @@ pub(super) fn lazy_page<T: Listed>(
     first_page(items.from(|item| item.place().as_str() > page_token), page_size)
 }
 
-fn first_page<T: Listed>(ahead: impl ExactSizeIterator<Item = T>, page_size: i32) -> Result<(Vec<T>, String), Error> {
+/// An item of a list that grows with the node's age. The node reads only the page that follows a position.
+pub(super) trait Sought: Listed {
+    type Position;
+
+    /// Parses a [`Listed::place`].
+    fn position(place: &str) -> Option<Self::Position>;
+}
+
+/// Asks for one item more than the page has room for, so that [`first_page`] sees whether another page follows.
+pub(super) fn wanted<T: Sought>(page_size: i32, page_token: &str) -> Result<Page<T::Position>, Error> {
+    let after = match page_token {
+        "" => None,
+        token => Some(T::position(token).ok_or_else(|| Error::misuse("page_token", "must be a next_page_token"))?),
+    };
+    Ok(Page { after, limit: size(page_size, MOST_ITEMS)? as usize + 1 })
+}
+
+/// Returns the first of these items, and the token of the next page.
+pub(super) fn first_page<T: Listed>(
+    ahead: impl IntoIterator<Item = T, IntoIter: ExactSizeIterator>,
+    page_size: i32,
+) -> Result<(Vec<T>, String), Error> {
+    let ahead = ahead.into_iter();
     let found = ahead.len();
     let page = fitting(ahead.take(size(page_size, MOST_ITEMS)? as usize).collect());
     let next = page.last().filter(|_| page.len() < found).map(T::place).unwrap_or_default();
@@ -213,6 +235,14 @@ impl Listed for v1::Channel {
     }
 }
 
+impl Sought for v1::Channel {
+    type Position = [u8; 32];
+
+    fn position(place: &str) -> Option<[u8; 32]> {
+        hex::decode(place).ok()?.try_into().ok()
+    }
+}
+
 impl Listed for v1::ChannelRecovery {
     fn place(&self) -> String {
         self.channel_id.clone()
@@ -223,6 +253,16 @@ impl Listed for v1::ChannelRecovery {
 impl Listed for v1::WalletAddress {
     fn place(&self) -> String {
         format!("{}-{:010}{}", u8::from(self.change), i32::MAX - self.index, if self.taproot { "t" } else { "" })
+    }
+}
+
+impl Sought for v1::WalletAddress {
+    /// Whether it is for change, its index, and whether it is taproot.
+    type Position = (bool, u32, bool);
+
+    fn position(place: &str) -> Option<Self::Position> {
+        let (change, rest) = place.split_once('-')?;
+        Some((change == "1", counted_down(rest.trim_end_matches('t'))?, rest.ends_with('t')))
     }
 }
 
@@ -240,6 +280,21 @@ impl Listed for v1::Transaction {
     }
 }
 
+impl Sought for v1::Transaction {
+    type Position = TransactionPlace;
+
+    fn position(place: &str) -> Option<TransactionPlace> {
+        // The height of an unconfirmed one reads as the greatest, which has the same place.
+        let (height, txid) = place.split_once('-')?;
+        Some(TransactionPlace::new(Some(counted_down(height)?), txid.parse().ok()?))
+    }
+}
+
+/// Parses a number that a place has subtracted from the greatest one, so that large ones come first.
+fn counted_down(text: &str) -> Option<u32> {
+    i32::MAX.cast_unsigned().checked_sub(text.parse().ok()?)
+}
+
 impl Listed for v1::Withdrawal {
     fn place(&self) -> String {
         format!("{:019}", i64::MAX - self.sequence)
@@ -249,6 +304,15 @@ impl Listed for v1::Withdrawal {
 impl Listed for v1::Label {
     fn place(&self) -> String {
         format!("{}-{}", self.kind, self.reference)
+    }
+}
+
+impl Sought for v1::Label {
+    type Position = (v1::LabelKind, String);
+
+    fn position(place: &str) -> Option<Self::Position> {
+        let (kind, reference) = place.split_once('-')?;
+        Some((kind.parse::<i32>().ok()?.try_into().ok()?, reference.to_owned()))
     }
 }
 
@@ -337,6 +401,24 @@ mod tests {
         assert_eq!(rows.page(vec![payment(10); 1000]).0.len(), 1000);
         assert_eq!(rows.page(vec![payment(MOST_BYTES * 2); 2]).0.len(), 1);
         assert!(rows.page(Vec::<v1::Payment>::new()).0.is_empty());
+    }
+
+    #[test]
+    fn the_node_gets_the_position_at_which_a_page_has_ended() {
+        fn after<T: Sought>(last: T) -> T::Position {
+            wanted::<T>(0, &last.place()).unwrap().after.unwrap()
+        }
+        assert_eq!(after(v1::WalletAddress { index: 7, taproot: true, ..Default::default() }), (false, 7, true));
+        assert_eq!(after(v1::WalletAddress { index: 0, change: true, ..Default::default() }), (true, 0, false));
+        assert_eq!(after(v1::Channel { channel_id: "07".repeat(32), ..Default::default() }), [7; 32]);
+        let label = v1::Label { kind: v1::LabelKind::Output.into(), reference: "a:1".into(), label: "x".into() };
+        assert_eq!(after(label), (v1::LabelKind::Output, "a:1".into()));
+        let txid = format!("{:064}", 1);
+        for height in [None, Some(0), Some(900_000)] {
+            let last = v1::Transaction { txid: txid.clone(), block_height: height, ..Default::default() };
+            assert_eq!(after(last), TransactionPlace::new(height.map(i32::cast_unsigned), txid.parse().unwrap()));
+        }
+        assert!(wanted::<v1::Transaction>(0, "17").is_err());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Serves `holdfast.node.v1` over gRPC. Every call runs through `Service::answer`, which checks the caller. Most then go
 //! to the leader's node unchanged, and the others have an entry in `handlers!`.
 
-use std::{future::Future, pin::Pin, sync::Arc, time::Instant};
+use std::{collections::HashSet, future::Future, pin::Pin, sync::Arc, time::Instant};
 
 use holdfast_ops::{telemetry, trace};
 use holdfast_proto::{
@@ -28,7 +28,7 @@ use crate::{
     events::{self, Places},
     limits,
     ops::CALLER,
-    paging::{Query, Rows, lazy_page, log_page, page},
+    paging::{Query, Rows, first_page, lazy_page, log_page, page, wanted},
     serving,
 };
 
@@ -243,8 +243,8 @@ handlers! {
     };
     list_addresses ListAddressesRequest -> ListAddressesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
-        let all = s.node().await?.list_addresses(q.include_change).await?;
-        let (addresses, next) = lazy_page(all, q.page_size, &q.page_token)?;
+        let page = wanted::<v1::WalletAddress>(q.page_size, &q.page_token)?;
+        let (addresses, next) = first_page(s.node().await?.list_addresses(q.include_change, page).await?, q.page_size)?;
         Ok(v1::ListAddressesResponse { addresses, next_page_token: query.token(&next) })
     };
     list_utxos ListUtxosRequest -> ListUtxosResponse |s, mut q| {
@@ -254,11 +254,9 @@ handlers! {
     };
     list_transactions ListTransactionsRequest -> ListTransactionsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
-        let all = s.node().await?.list_transactions(q.from_height, q.include_mempool).await?;
-        // Each of them waits for the wallet's mutex.
-        let page = tokio::task::spawn_blocking(move || lazy_page(all, q.page_size, &q.page_token)).await;
-        let (transactions, next) = page.map_err(|error| Error::Internal(error.to_string()))??;
-        Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next) })
+        let page = wanted::<v1::Transaction>(q.page_size, &q.page_token)?;
+        let (transactions, next) = first_page(s.node().await?.list_transactions(&q, page).await?, q.page_size)?;
+        Ok(v1::ListTransactionsResponse { transactions, next_page_token: query.token(&next), filtered: true })
     };
     list_withdrawals ListWithdrawalsRequest -> ListWithdrawalsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
@@ -268,7 +266,8 @@ handlers! {
     };
     list_labels ListLabelsRequest -> ListLabelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
-        let (labels, next) = page(s.node().await?.list_labels().await?, q.page_size, &q.page_token)?;
+        let page = wanted::<v1::Label>(q.page_size, &q.page_token)?;
+        let (labels, next) = first_page(s.node().await?.list_labels(&q.reference, page).await?, q.page_size)?;
         Ok(v1::ListLabelsResponse { labels, next_page_token: query.token(&next) })
     };
 
@@ -292,8 +291,15 @@ handlers! {
     list_channels ListChannelsRequest -> ListChannelsResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let node = s.node().await?;
-        let all = if q.closed { node.list_closed_channels().await? } else { node.list_channels().await? };
-        let (mut channels, next) = page(all, q.page_size, &q.page_token)?;
+        let (mut channels, next) = if q.closed {
+            let page = wanted::<v1::Channel>(q.page_size, &q.page_token)?;
+            first_page(node.list_closed_channels(&q, page).await?, q.page_size)?
+        } else {
+            let mut open = node.list_channels().await?;
+            let named: HashSet<String> = q.channel_ids.iter().map(|id| id.to_lowercase()).collect();
+            open.retain(|channel| named.is_empty() || named.contains(&channel.channel_id));
+            page(open, q.page_size, &q.page_token)?
+        };
         if q.include_totals {
             node.add_totals(&mut channels).await?;
         }

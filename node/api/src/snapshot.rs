@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_model::Page;
 use holdfast_proto::{
     error::Error,
     node::v1,
@@ -261,7 +262,9 @@ async fn take(backend: &dyn Backend) -> Snapshot {
             snapshot.waiting = ask(node.list_withdrawals(true)).await.unwrap_or_default();
         }
         if snapshot.balance.as_ref().is_some_and(|balance| balance.closing_sat > 0) {
-            snapshot.closing = ask(node.list_closed_channels()).await.unwrap_or_default();
+            let watched = v1::ListChannelsRequest { only_watched: true, ..Default::default() };
+            let all = Page { after: None, limit: usize::MAX };
+            snapshot.closing = ask(node.list_closed_channels(&watched, all)).await.unwrap_or_default();
             snapshot.closing.retain(|channel| channel.closing_sat > 0);
         }
     }

@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, sync::Mutex, time::Duration};
 
-use holdfast_model::LazyList;
+use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{
     Message, for_each_leader_call,
     identity::Role,
@@ -280,7 +280,7 @@ impl NodeOps for FakeNode {
         Ok(Default::default())
     }
 
-    async fn list_addresses(&self, _: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
+    async fn list_addresses(&self, _: bool, _: Page<(bool, u32, bool)>) -> Result<Vec<v1::WalletAddress>, Error> {
         Ok(Default::default())
     }
 
@@ -292,11 +292,15 @@ impl NodeOps for FakeNode {
         Ok(Default::default())
     }
 
-    async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
+    async fn list_labels(&self, _: &str, _: Page<(v1::LabelKind, String)>) -> Result<Vec<v1::Label>, Error> {
         Ok(Default::default())
     }
 
-    async fn list_transactions(&self, _: i32, _: bool) -> Result<LazyList<v1::Transaction>, Error> {
+    async fn list_transactions(
+        &self,
+        _: &v1::ListTransactionsRequest,
+        _: Page<TransactionPlace>,
+    ) -> Result<Vec<v1::Transaction>, Error> {
         Ok(Default::default())
     }
 
@@ -304,7 +308,11 @@ impl NodeOps for FakeNode {
         Ok(())
     }
 
-    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
+    async fn list_closed_channels(
+        &self,
+        _: &v1::ListChannelsRequest,
+        _: Page<[u8; 32]>,
+    ) -> Result<Vec<v1::Channel>, Error> {
         Ok(Default::default())
     }
 

@@ -2,6 +2,7 @@
 //!
 //! - [`start`]: loads a node from the database and brings it up to date.
 //! - [`run`]: the running node, its background loops, and the dispatch of LDK's events.
+//! - [`settled`]: moves the wallet's old transactions out of memory. Any group that needs one gets it back from there.
 //! - [`ledger`]: books every movement of money, and checks the books.
 //! - [`onchain`]: the on-chain wallet.
 //! - [`channels`]: opening, accepting, closing and recovering channels.
@@ -30,6 +31,7 @@ pub mod peers;
 pub mod quarantine;
 pub mod restore;
 pub mod run;
+pub mod settled;
 pub mod start;
 pub mod sweeps;
 

@@ -263,6 +263,10 @@ pub enum Effect {
         raw: Vec<u8>,
     },
     Deposit(Deposit),
+    /// A transaction leaves the wallet's records. Version 0.7 cannot use the database afterwards.
+    Settled(crate::SettledTransaction),
+    /// A settled transaction returns to the wallet's records.
+    Recalled(bitcoin::Txid),
     /// Unlike the others, it counts each time that it is written. The store books payments and forwards itself.
     Ledger(crate::LedgerEntry),
 }

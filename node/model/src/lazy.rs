@@ -1,6 +1,13 @@
-//! A long list whose items are put into words only when somebody asks for them.
+//! Long lists, of which a call reads only one page.
 
-/// It must be in the order of its pages.
+/// Selects up to `limit` items of a list: its first ones, or those that follow the position `after`.
+#[derive(Clone, Debug)]
+pub struct Page<P> {
+    pub after: Option<P>,
+    pub limit: usize,
+}
+
+/// A list whose items are put into words only when somebody asks for them. It must be in the order of its pages.
 pub struct LazyList<T> {
     count: usize,
     item: Box<dyn Fn(usize) -> T + Send + Sync>,

@@ -15,15 +15,17 @@ mod policies;
 mod ranges;
 mod reader;
 mod rows;
+mod settled;
 mod store;
 
 pub use batch::*;
-pub use lazy::LazyList;
+pub use lazy::{LazyList, Page};
 pub use ledger::*;
 pub use policies::{Acceptance, ReservePolicy, RoutingPolicy};
 pub use ranges::{storable, to_bigint};
 pub use reader::{ReadError, Reader};
 pub use rows::*;
+pub use settled::{SettledTransaction, TransactionPlace, TransactionRange};
 pub use store::{
     Caches, CommitError, Folded, Loaded, LoadedMonitor, MonitorVersion, MovedCommitments, NotCached, Recalled, Shelf,
     Snapshot, Store, Version, Versions,

@@ -33,6 +33,8 @@ pub fn storable(effect: &Effect) -> Result<(), String> {
         | Effect::ChannelClosed { .. }
         | Effect::PeerAdded { .. }
         | Effect::PeerRemoved { .. }
+        | Effect::Settled(_)
+        | Effect::Recalled(_)
         | Effect::Broadcast { .. } => Ok(()),
     }
 }

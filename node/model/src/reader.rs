@@ -3,15 +3,18 @@
 use std::collections::HashSet;
 
 use async_trait::async_trait;
+use bitcoin::Txid;
 use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 
 use crate::{
     batch::{Direction, MonitorKey},
+    lazy::Page,
     ledger::LedgerBalances,
     rows::{
         ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentFilter,
         PaymentRow,
     },
+    settled::{SettledTransaction, TransactionPlace, TransactionRange},
     store::Recalled,
 };
 
@@ -21,8 +24,12 @@ pub trait Reader: Send + Sync {
     /// The channel with this id or user id. If opening it took several attempts, returns the last one.
     async fn channel(&self, id: &[u8]) -> Result<Option<ChannelRow>, ReadError>;
 
-    /// All channels, closed ones included.
-    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError>;
+    /// A page of the closed channels, by id. With `among`, only of those.
+    async fn closed_channels(
+        &self,
+        among: Option<&[[u8; 32]]>,
+        page: &Page<[u8; 32]>,
+    ) -> Result<Vec<ChannelRow>, ReadError>;
 
     /// The outcome of the request for the channel with this user id; none while it is undecided.
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError>;
@@ -84,6 +91,15 @@ pub trait Reader: Send + Sync {
 
     /// The sums of the ledger's accounts.
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError>;
+
+    /// Those of these transactions that are settled, in any order.
+    async fn settled(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError>;
+
+    /// The settled transactions that have one of these ids or spend from one, with their whole families.
+    async fn settled_relatives(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError>;
+
+    /// The places of the settled transactions in a range, in its order.
+    async fn settled_places(&self, range: &TransactionRange) -> Result<Vec<TransactionPlace>, ReadError>;
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -9,7 +9,7 @@ use holdfast_lightning::{
     calls::parse,
     quarantine::{Suspect, trail::blamed},
 };
-use holdfast_model::LazyList;
+use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{
     error::Error,
     node::{duration, signed, v1},
@@ -374,8 +374,12 @@ impl NodeOps for ApiCalls {
         Ok(())
     }
 
-    async fn list_closed_channels(&self) -> Result<Vec<v1::Channel>, Error> {
-        self.0.channels.list_closed().await
+    async fn list_closed_channels(
+        &self,
+        request: &v1::ListChannelsRequest,
+        page: Page<[u8; 32]>,
+    ) -> Result<Vec<v1::Channel>, Error> {
+        self.0.channels.list_closed(request, page).await
     }
 
     async fn describe_graph(&self, request: v1::DescribeGraphRequest) -> Result<v1::DescribeGraphResponse, Error> {
@@ -396,8 +400,12 @@ impl NodeOps for ApiCalls {
         Ok(self.0.recoveries.list())
     }
 
-    async fn list_addresses(&self, include_change: bool) -> Result<LazyList<v1::WalletAddress>, Error> {
-        Ok(block_in_place(|| self.0.onchain.addresses(include_change)))
+    async fn list_addresses(
+        &self,
+        include_change: bool,
+        page: Page<(bool, u32, bool)>,
+    ) -> Result<Vec<v1::WalletAddress>, Error> {
+        Ok(block_in_place(|| self.0.onchain.addresses(include_change, &page)))
     }
 
     async fn list_utxos(&self, include_mempool: bool) -> Result<LazyList<v1::Utxo>, Error> {
@@ -408,15 +416,15 @@ impl NodeOps for ApiCalls {
         self.0.onchain.withdrawals(only_open).await
     }
 
-    async fn list_labels(&self) -> Result<Vec<v1::Label>, Error> {
-        Ok(self.0.onchain.labels())
+    async fn list_labels(&self, reference: &str, page: Page<(v1::LabelKind, String)>) -> Result<Vec<v1::Label>, Error> {
+        Ok(self.0.onchain.labels(reference, page))
     }
 
     async fn list_transactions(
         &self,
-        from_height: i32,
-        include_mempool: bool,
-    ) -> Result<LazyList<v1::Transaction>, Error> {
-        block_in_place(|| self.0.onchain.transactions(from_height, include_mempool))
+        request: &v1::ListTransactionsRequest,
+        page: Page<TransactionPlace>,
+    ) -> Result<Vec<v1::Transaction>, Error> {
+        self.0.onchain.transactions(request, page).await
     }
 }

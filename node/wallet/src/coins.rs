@@ -1,15 +1,16 @@
 //! The operators' view of the wallet: coins, addresses and descriptors. Also rescans old blocks.
 
-use std::{collections::BTreeSet, ops::Range, sync::Arc};
+use std::{cmp::Reverse, collections::BTreeSet, ops::Range, sync::Arc};
 
 use bdk_wallet::{
     KeychainKind,
     chain::{BlockId, ChainPosition, ConfirmationBlockTime, TxUpdate},
 };
 use bitcoin::{Address, Amount, Block, OutPoint, Transaction, Txid};
+use holdfast_model::Page;
 
 use crate::{
-    addresses::scripts::{Form, KEYCHAINS, Place},
+    addresses::scripts::{Form, KEYCHAINS, Place, places},
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -57,7 +58,7 @@ impl Wallet {
                 is_promised: inner.wallet.is_outpoint_locked(coin.outpoint) || inner.reservations.has(&coin.outpoint),
             })
             .collect();
-        coins.sort_by_key(|coin| (std::cmp::Reverse(coin.value), coin.outpoint));
+        coins.sort_by_key(|coin| (Reverse(coin.value), coin.outpoint));
         coins
     }
 
@@ -69,12 +70,23 @@ impl Wallet {
         Some((tx.as_ref().clone(), fee))
     }
 
-    /// The addresses that were given out, newest first; with `change`, also those for change.
-    pub fn addresses(&self, change: bool) -> Vec<GivenAddress> {
+    /// A page of the addresses that were given out, newest first; with `change`, those for change follow. A position says
+    /// whether its address is for change, its index, and whether it is taproot.
+    pub fn addresses(&self, change: bool, page: &Page<(bool, u32, bool)>) -> Vec<GivenAddress> {
         let inner = self.lock();
         let mut all = Vec::new();
         for keychain in KEYCHAINS.into_iter().take(if change { 2 } else { 1 }) {
-            let keys = received(&inner, keychain, 0..inner.wallet.scripts().next_index(keychain));
+            let mut end = inner.wallet.scripts().next_index(keychain);
+            match page.after {
+                Some((true, ..)) if keychain == KeychainKind::External => continue,
+                Some((is_change, index, _)) if is_change == (keychain == KeychainKind::Internal) => {
+                    end = end.min(index.saturating_add(1));
+                }
+                _ => {}
+            }
+            // Each key has at least one address, but the last page may have shown those of the first key.
+            let count = u32::try_from(page.limit).unwrap_or(u32::MAX).saturating_add(1);
+            let keys = received(&inner, keychain, end.saturating_sub(count)..end);
             for [p2wpkh, taproot] in keys.into_iter().rev() {
                 // A restored database may not know the form, and anybody who has seen a key can pay to its other one.
                 let is_taproot = taproot.is_used || !taproot.is_change && inner.taproot.given.contains(&taproot.index);
@@ -82,6 +94,11 @@ impl Wallet {
                 all.extend(is_taproot.then_some(taproot));
             }
         }
+        if let Some((is_change, index, is_taproot)) = page.after {
+            let after = (is_change, Reverse(index), is_taproot);
+            all.retain(|it| (it.is_change, Reverse(it.index), it.form == Form::Taproot) > after);
+        }
+        all.truncate(page.limit);
         all
     }
 
@@ -112,7 +129,8 @@ impl Wallet {
         KEYCHAINS.map(|keychain| inner.wallet.scripts().next_index(keychain))
     }
 
-    /// Searches a block of the wallet's chain for its transactions, and returns those that it had missed.
+    /// Searches a block of the wallet's chain for its transactions, and returns those that it had missed. First
+    /// [recall](Self::recall) the relatives of all the block's transactions, or a settled one would count a second time.
     pub fn scan(&self, block: &Block, height: u32) -> Result<Vec<Txid>, WalletError> {
         let paid_ahead = self.paid_ahead(block);
         let mut inner = self.lock();
@@ -185,6 +203,10 @@ fn received(inner: &Inner, keychain: KeychainKind, indexes: Range<u32>) -> Vec<[
     let unused = |index, form| GivenAddress { index, form, is_change, received: Amount::ZERO, is_used: false };
     let mut all: Vec<_> =
         indexes.clone().map(|index| [unused(index, Form::P2wpkh), unused(index, Form::Taproot)]).collect();
+    for (place, settled) in scripts.settled().range(places(keychain, indexes.clone())) {
+        let paid = &mut all[(place.index - indexes.start) as usize][place.form as usize];
+        (paid.received, paid.is_used) = (settled.sum, settled.payments > 0);
+    }
     let outputs = scripts.outputs(keychain, indexes.clone());
     let outputs = outputs.filter(|(_, outpoint)| inner.wallet.view().positions.contains_key(&outpoint.txid));
     for (place, output) in outputs.filter_map(|(_, outpoint)| scripts.txout(outpoint)) {
@@ -199,7 +221,7 @@ mod tests {
     use lightning::chain::Listen;
 
     use super::*;
-    use crate::tests::{Memory, block, open, pay};
+    use crate::tests::{Memory, all_addresses, block, open, pay};
 
     #[test]
     fn addresses_come_newest_first_with_what_each_has_received() {
@@ -209,9 +231,16 @@ mod tests {
         let paid = vec![pay(first.clone(), 1000, 1), pay(first.clone(), 2000, 2), pay(change.clone(), 500, 3)];
         wallet.block_connected(&block(wallet.best_block().block_hash, 1, paid), 1);
         let show = |given| (wallet.address_of(&given).script_pubkey(), given.received.to_sat(), given.is_used);
-        let listed = |change| wallet.addresses(change).into_iter().map(show).collect::<Vec<_>>();
+        let listed = |change| all_addresses(&wallet, change).into_iter().map(show).collect::<Vec<_>>();
         let expected = [(second, 0, false), (first, 3000, true), (change, 500, true)];
         assert_eq!(listed(true), expected);
         assert_eq!(listed(false), expected[..2]);
+        let mut page = Page { after: None, limit: 1 };
+        for address in expected {
+            let [given] = &wallet.addresses(true, &page)[..] else { panic!("a page has one address") };
+            assert_eq!(show(given.clone()), address);
+            page.after = Some((given.is_change, given.index, given.form == Form::Taproot));
+        }
+        assert!(wallet.addresses(true, &page).is_empty());
     }
 }

@@ -3,10 +3,12 @@
 //! - [`Wallet`] has the state. Every change goes to the commit buffer before the call returns, so it is durable before
 //!   anything depends on it (P2).
 //! - [`WarmWallet`] is a standby's copy.
+//! - *Settled* transactions [leave memory](Wallet::settle), and [return](Wallet::recall) when a question needs them.
 //! - Coins are *promised* to a transaction that is not sent yet, or *reserved* for the fees of a channel's close.
 
 mod addresses;
 mod coins;
+mod settled;
 mod spending;
 mod storage;
 #[cfg(test)]

@@ -12,13 +12,13 @@ use bitcoin::{
     Amount, Block, BlockHash, FeeRate, Network, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid, WPubkeyHash,
     absolute::LockTime, blockdata::block, constants::genesis_block, hashes::Hash,
 };
-use holdfast_model::KvKey;
+use holdfast_model::{KvKey, Page, TransactionPlace, TransactionRange};
 use lightning::{
     chain::{BestBlock, Listen},
     util::persist::KVStoreSync,
 };
 
-use crate::{Balance, Pays, Reserve, Spend, Wallet, WalletError};
+use crate::{Balance, GivenAddress, Pays, Reserve, Spend, Wallet, WalletError, WarmWallet};
 
 pub(crate) const RECEIVE: &str = "wpkh([73c5da0a/84'/1'/0']tpubDC8msFGeGuwnKG9Upg7DM2b4DaRqg3CUZa5g8v2SRQ6K4NSkxUgd7HsL2XVWbVm39yBA4LAxysQAm397zwQSQoQgewGiYZqrA9DsP4zbQ1M/0/*)";
 pub(crate) const CHANGE: &str = "wpkh([73c5da0a/84'/1'/0']tpubDC8msFGeGuwnKG9Upg7DM2b4DaRqg3CUZa5g8v2SRQ6K4NSkxUgd7HsL2XVWbVm39yBA4LAxysQAm397zwQSQoQgewGiYZqrA9DsP4zbQ1M/1/*)";
@@ -57,6 +57,35 @@ pub(crate) fn open(kv: &Arc<Memory>) -> Wallet {
     let birthday = BestBlock { block_hash: genesis, height: 0 };
     let loaded = kv.0.lock().unwrap().clone();
     Wallet::open(RECEIVE, CHANGE, Network::Regtest, &loaded, birthday, kv.clone()).unwrap()
+}
+
+/// A copy of the wallet that follows its records.
+#[derive(Default)]
+pub(crate) struct Standby {
+    pub warm: WarmWallet,
+    pub seen: HashMap<KvKey, Vec<u8>>,
+}
+
+impl Standby {
+    pub(crate) fn follow(&mut self, now: HashMap<KvKey, Vec<u8>>) {
+        let keys = now.keys().chain(self.seen.keys().filter(|key| !now.contains_key(key)));
+        let changes = keys.map(|key| (key, self.seen.get(key).map(Vec::as_slice), now.get(key).map(Vec::as_slice)));
+        self.warm.follow(&now, changes.filter(|(_, old, new)| old != new)).unwrap();
+        self.seen = now;
+    }
+
+    pub(crate) fn take_over(self, kv: &Arc<Memory>) -> Wallet {
+        let birthday = BestBlock::from_network(Network::Regtest);
+        Wallet::take_over(self.warm, [RECEIVE, CHANGE], Network::Regtest, &self.seen, birthday, kv.clone()).unwrap()
+    }
+}
+
+pub(crate) fn whole_list() -> TransactionRange {
+    TransactionRange { places: TransactionPlace::between(0, None), oldest_first: false, limit: usize::MAX }
+}
+
+pub(crate) fn all_addresses(wallet: &Wallet, with_change: bool) -> Vec<GivenAddress> {
+    wallet.addresses(with_change, &Page { after: None, limit: usize::MAX })
 }
 
 /// A reserve for channels that could close now.

@@ -28,6 +28,7 @@ use crate::{
     },
     storage::{
         records::{Kv, Records, RecordsError},
+        remains::Remains,
         warm::WarmWallet,
     },
     transactions::{
@@ -58,7 +59,7 @@ pub type TellDeposit = dyn Fn(Deposit) + Send + Sync;
 
 pub(crate) struct Inner {
     pub(crate) wallet: Graph,
-    records: Records,
+    pub(crate) records: Records,
     pub(crate) reservations: Reservations,
     pub(crate) deposits: DepositTracker,
     pub(crate) taproot: Taproot,
@@ -213,6 +214,8 @@ pub enum WalletError {
     OldSigner,
     #[error("the chain was reorganised at height {0}: try again")]
     Reorganised(u32),
+    #[error("the settled transaction {0} is damaged: restore its row in holdfast.settled_transactions from a backup")]
+    Settled(Txid),
     #[error("coin {0} {1}")]
     Coin(OutPoint, &'static str),
     #[error("transaction {0} {1}")]
@@ -252,7 +255,7 @@ impl Wallet {
                 let mut new = ChangeSet { descriptor, change_descriptor, network: Some(network), ..Default::default() };
                 new.local_chain.blocks.insert(birthday.height, Some(birthday.block_hash));
                 new.local_chain.blocks.insert(0, Some(genesis_block(network).block_hash()));
-                let (wallet, mut records) = (Graph::load(new.clone(), None)?, Records::default());
+                let (wallet, mut records) = (Graph::load(new.clone(), Remains::default(), None)?, Records::default());
                 records.write(&*kv, new);
                 (wallet, records)
             }
@@ -319,8 +322,7 @@ impl Wallet {
     /// How many receive addresses were given out since the last one that received a payment.
     pub fn unpaid_in_a_row(&self) -> u32 {
         let inner = self.lock();
-        let used = inner.wallet.scripts().outputs(KeychainKind::External, 0..u32::MAX).next_back();
-        let used = used.map_or(0, |(last, _)| last.index + 1);
+        let used = inner.wallet.scripts().last_paid(KeychainKind::External).map_or(0, |last| last + 1);
         inner.wallet.scripts().next_index(KeychainKind::External).saturating_sub(used)
     }
 

@@ -204,8 +204,12 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             Ok(Output::ok(json!({ "utxos": utxos }), text))
         }
         Command::Transactions { page: Page { limit, page_token } } => {
-            let request =
-                v1::ListTransactionsRequest { page_size: limit, page_token, from_height: 0, include_mempool: true };
+            let request = v1::ListTransactionsRequest {
+                page_size: limit,
+                page_token,
+                include_mempool: true,
+                ..Default::default()
+            };
             let call = async |mut c: Client| c.list_transactions(request.clone()).await;
             let list = cluster.on_leader(Call::Quick(None), call).await?;
             let columns = ["txid", "time", "block_height", "change_sat", "fee_sat", "label"];

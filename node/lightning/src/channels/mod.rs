@@ -36,7 +36,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
-use holdfast_model::{ChannelRow, ChannelState};
+use holdfast_model::{ChannelRow, Page};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Wallet, WalletError};
@@ -175,9 +175,20 @@ impl Channels {
         channels.iter().map(|channel| channel.channel_id.to_string()).collect()
     }
 
-    pub async fn list_closed(&self) -> Result<Vec<v1::Channel>, Error> {
-        let closed = self.calls.reader().channels().await?.into_iter().filter(|row| row.state == ChannelState::Closed);
-        Ok(closed.map(|row| self.closed_message(row)).collect())
+    /// A page of the closed channels that a request selects, by id.
+    pub async fn list_closed(
+        &self,
+        request: &v1::ListChannelsRequest,
+        page: Page<[u8; 32]>,
+    ) -> Result<Vec<v1::Channel>, Error> {
+        let named = request.channel_ids.iter().map(|id| parse::hash("channel_ids", id));
+        let mut among = Some(named.collect::<Result<Vec<_>, _>>()?).filter(|ids| !ids.is_empty());
+        if request.only_watched {
+            let watched = self.monitors.list_monitors().into_iter().map(|id| id.0);
+            among = Some(watched.filter(|id| among.as_ref().is_none_or(|named| named.contains(id))).collect());
+        }
+        let closed = self.calls.reader().closed_channels(among.as_deref(), &page).await?;
+        Ok(closed.into_iter().map(|row| self.closed_message(row)).collect())
     }
 
     fn closed_message(&self, row: ChannelRow) -> v1::Channel {

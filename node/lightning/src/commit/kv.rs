@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    ops::Bound,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -52,6 +53,18 @@ impl BufferedKv {
     /// The names of a namespace's records, in order.
     pub fn names(&self, namespace: &str) -> Vec<String> {
         self.names_in(namespace, "")
+    }
+
+    /// Up to `limit` records of a namespace, in order, whose names follow `after`.
+    pub fn page(&self, primary: &str, secondary: &str, after: Option<&str>, limit: usize) -> Vec<(String, Vec<u8>)> {
+        let first = match after {
+            None => Bound::Included(kv_key(primary, secondary, "")),
+            Some(name) => Bound::Excluded(kv_key(primary, secondary, name)),
+        };
+        let records = self.records();
+        let same = records.range((first, Bound::Unbounded));
+        let same = same.take_while(|(key, _)| key.primary == primary && key.secondary == secondary);
+        same.take(limit).map(|(key, value)| (key.key.clone(), value.clone())).collect()
     }
 
     fn put_at(&self, key: KvKey, value: Vec<u8>) {

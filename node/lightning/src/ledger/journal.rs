@@ -51,7 +51,8 @@ impl WarmJournal {
     }
 }
 
-/// The transactions from before the ledger began, which are booked as one sum. A rescan may find more of them.
+/// The transactions from before the ledger began, which are booked as one sum. A rescan may find more of them. A settled
+/// one takes its share out of `sat`.
 #[derive(Serialize, Deserialize)]
 struct Opening {
     through_height: u32,
@@ -66,6 +67,18 @@ struct Booked {
     change_sat: i64,
     /// Kind, from, to, amount and reference.
     entries: Vec<(i32, String, String, u64, String)>,
+}
+
+/// What the journal has booked for a settled transaction. It is stored in that transaction's row.
+#[derive(Serialize, Deserialize)]
+pub struct Note(Share);
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum Share {
+    /// This much of the opening balance, in satoshi.
+    Opening(i64),
+    Entries(Booked),
 }
 
 impl Journal {
@@ -114,6 +127,37 @@ impl Journal {
         }
         self.seen = (missing.len() <= AT_ONCE).then_some((version, coins_sat));
         all
+    }
+
+    /// Forgets a transaction that leaves the wallet's history, so that its entries are not reversed. The journal must be
+    /// [current](Self::is_current).
+    pub fn settle(&mut self, mined: &Mined) -> Note {
+        Note(match self.booked.remove(&mined.txid) {
+            Some(booked) => {
+                self.kv.delete(TRANSACTIONS, &mined.txid.to_string());
+                Share::Entries(booked)
+            }
+            None => {
+                self.add_to_opening(-mined.change_sat);
+                Share::Opening(mined.change_sat)
+            }
+        })
+    }
+
+    /// Undoes [`Self::settle`], so that the transaction is not booked again.
+    pub fn recall(&mut self, txid: Txid, Note(share): Note) {
+        match share {
+            Share::Opening(sat) => self.add_to_opening(sat),
+            Share::Entries(booked) => {
+                write(&self.kv, TRANSACTIONS, &txid.to_string(), &booked);
+                self.booked.insert(txid, booked);
+            }
+        }
+    }
+
+    fn add_to_opening(&mut self, sat: i64) {
+        self.opening.sat += sat;
+        write(&self.kv, OPENING.0, OPENING.1, &self.opening);
     }
 
     /// Corrects the opening balance, and reverses what has changed or gone. Returns the history after the opening.

@@ -3,6 +3,7 @@
 //! - The database books payments and forwards itself, from their rows.
 //! - [`journal`] books the wallet's confirmed transactions, as [`transactions`] interprets them.
 //! - [`channel`] books a channel's push, and what its close has cost.
+//! - [`settled`] lets old transactions leave the wallet and return, without any entry.
 //! - [`check`] compares the committed balances with the [`holdings`].
 //!
 //! The leader derives its entries from the node's state and from records of what it has booked, never from a sequence of
@@ -14,6 +15,7 @@ mod channel;
 mod check;
 mod holdings;
 mod journal;
+mod settled;
 mod transactions;
 
 use std::{

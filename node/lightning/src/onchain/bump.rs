@@ -15,7 +15,7 @@ use super::{
     errors::wallet_error,
     labels::{self, Kind},
     publish::ReservedCoins,
-    withdrawals::fate::versions,
+    withdrawals::{fate::versions, origins},
 };
 use crate::calls::{
     idempotency::{Asked, Key},
@@ -40,7 +40,12 @@ impl Onchain {
         let this = self.clone();
         let bumped = self.calls.once(key, move |asked| async move {
             let new = match asked {
-                Asked::Before(new) => Txid::from_byte_array(new),
+                Asked::Before(new) => {
+                    let new = Txid::from_byte_array(new);
+                    let txids = [vec![txid, new], origins::replaced_by(&this.kv, new)].concat();
+                    let _held = this.settled.recall(&txids).await?;
+                    return this.bumped(txid, new);
+                }
                 Asked::Now(key) => this.bump_now(&request, txid, feerate, key).await?,
             };
             this.bumped(txid, new)
@@ -58,6 +63,7 @@ impl Onchain {
     ) -> Result<Txid, Error> {
         let turn = self.turn().await;
         self.calls.show_optional_order(&request.order).await?;
+        let _held = self.settled.recall_versions(&[txid]).await?;
         let versions = self.whole_versions(txid)?;
         if !self.wallet.knows(txid) {
             let newest = versions.into_iter().rfind(|later| self.wallet.knows(*later));

@@ -52,7 +52,7 @@ impl Onchain {
         let merged = self.calls.once(key, move |asked| async move {
             match asked {
                 Asked::Before(first) => {
-                    let Versions { paying, own, fee } = this.versions_of(Txid::from_byte_array(first))?;
+                    let Versions { paying, own, fee } = this.versions_of(Txid::from_byte_array(first)).await?;
                     Ok(v1::ConsolidateCoinsResponse { txid: paying.compute_txid().to_string(), ..answer(&own, fee) })
                 }
                 Asked::Now(key) => {

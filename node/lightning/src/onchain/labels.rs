@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use holdfast_model::{Deposit, Effect};
+use holdfast_model::{Deposit, Effect, Page};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{Form, TellDeposit, Wallet};
 use lightning::util::persist::KVStoreSync;
@@ -16,7 +16,7 @@ const NAMESPACE: &str = "labels";
 /// The longest label, in bytes, that BIP 329 requires wallets to accept.
 const LONGEST: usize = 255;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     Address,
     Transaction,
@@ -24,7 +24,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    const ALL: [Self; 3] = [Self::Address, Self::Transaction, Self::Output];
+    pub const ALL: [Self; 3] = [Self::Address, Self::Transaction, Self::Output];
 
     /// The name in BIP 329.
     pub fn name(self) -> &'static str {
@@ -61,12 +61,24 @@ pub fn set(kv: &impl KVStoreSync, kind: Kind, reference: &str, label: &str) -> R
     done.map_err(|error| Error::Internal(error.to_string()))
 }
 
-pub fn all(kv: &impl KVStoreSync) -> Vec<(Kind, String, String)> {
-    let of_kind = |kind: Kind| {
-        let keys = kv.list(NAMESPACE, kind.name()).unwrap_or_default();
-        keys.into_iter().filter_map(move |key| get(kv, kind, &key).map(|label| (kind, key, label)))
-    };
-    Kind::ALL.into_iter().flat_map(of_kind).collect()
+/// A page of the labels, by kind and reference.
+pub fn page(kv: &BufferedKv, page: &Page<(Kind, String)>) -> Vec<(Kind, String, String)> {
+    let mut labels = Vec::new();
+    for kind in Kind::ALL {
+        let after = match &page.after {
+            Some((last, _)) if kind < *last => continue,
+            Some((last, reference)) if kind == *last => Some(reference.as_str()),
+            _ => None,
+        };
+        let records = kv.page(NAMESPACE, kind.name(), after, page.limit - labels.len()).into_iter();
+        labels
+            .extend(records.map(|(reference, bytes)| (kind, reference, String::from_utf8_lossy(&bytes).into_owned())));
+    }
+    labels
+}
+
+pub fn all(kv: &BufferedKv) -> Vec<(Kind, String, String)> {
+    page(kv, &Page { after: None, limit: usize::MAX })
 }
 
 /// Counts the addresses of lost commits as given out, and labels them, so that an operator can find their deposits.
@@ -108,6 +120,18 @@ mod tests {
         assert_eq!(all(&kv).len(), 2);
         set(&kv, Kind::Address, "x", "").unwrap();
         assert_eq!(all(&kv), [(Kind::Transaction, "x".to_owned(), "paid".to_owned())]);
+    }
+
+    #[test]
+    fn pages_of_labels_continue_across_their_kinds() {
+        let kv = BufferedKv::new(Arc::default(), []);
+        let stored = [(Kind::Address, "b"), (Kind::Address, "c"), (Kind::Transaction, "a"), (Kind::Output, "a")];
+        stored.iter().for_each(|(kind, reference)| set(&kv, *kind, reference, "x").unwrap());
+        for (seen, (kind, reference)) in (1..).zip(stored) {
+            let next = page(&kv, &Page { after: Some((kind, reference.into())), limit: 2 });
+            let next = Vec::from_iter(next.iter().map(|(kind, reference, _)| (*kind, reference.as_str())));
+            assert_eq!(next, stored[seen..stored.len().min(seen + 2)]);
+        }
     }
 
     #[test]

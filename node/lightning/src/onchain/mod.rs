@@ -20,7 +20,7 @@ use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
 use bitcoin::{Network, OutPoint, Txid};
 use holdfast_chain::{Bitcoind, FeeEstimates};
-use holdfast_model::LazyList;
+use holdfast_model::{LazyList, Page};
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -38,6 +38,7 @@ use super::{
     channels::Channels,
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
     gateways::Gateways,
+    settled::Settled,
 };
 
 /// The operators' calls for the on-chain wallet.
@@ -54,6 +55,7 @@ pub struct Onchain {
     pub(crate) gateways: Arc<Gateways>,
     /// Says how much to reserve for the fees of closes.
     pub(crate) channels: Arc<Channels>,
+    pub settled: Arc<Settled>,
     pub(crate) mempool_search: MempoolSearch,
 }
 
@@ -107,9 +109,8 @@ impl Onchain {
     }
 
     /// Newest first, with change addresses at the end.
-    pub fn addresses(self: &Arc<Self>, include_change: bool) -> LazyList<v1::WalletAddress> {
-        let this = self.clone();
-        LazyList::new(self.wallet.addresses(include_change), move |given| this.address(given))
+    pub fn addresses(&self, include_change: bool, page: &Page<(bool, u32, bool)>) -> Vec<v1::WalletAddress> {
+        self.wallet.addresses(include_change, page).iter().map(|given| self.address(given)).collect()
     }
 
     fn address(&self, given: &GivenAddress) -> v1::WalletAddress {
@@ -171,9 +172,17 @@ impl Onchain {
         Ok(label_message(kind, reference, label.to_owned()))
     }
 
-    pub fn labels(&self) -> Vec<v1::Label> {
-        let all = labels::all(&*self.kv).into_iter();
-        all.map(|(kind, reference, label)| label_message(kind, reference, label)).collect()
+    /// A page of all labels, or the label of one `reference`.
+    pub fn labels(&self, reference: &str, page: Page<(v1::LabelKind, String)>) -> Vec<v1::Label> {
+        if !reference.is_empty() {
+            let find = |kind| Some(label_message(kind, reference.to_owned(), labels::get(&*self.kv, kind, reference)?));
+            return Kind::ALL.into_iter().filter_map(find).collect();
+        }
+        let after = page.after.and_then(|(kind, reference)| {
+            Some((Kind::ALL.into_iter().find(|known| label_kind(*known) == kind)?, reference))
+        });
+        let found = labels::page(&self.kv, &Page { after, limit: page.limit }).into_iter();
+        found.map(|(kind, reference, label)| label_message(kind, reference, label)).collect()
     }
 
     pub fn descriptors(&self) -> v1::GetDescriptorsResponse {
@@ -202,10 +211,13 @@ fn as_written(txid: Txid) -> [u8; 32] {
 }
 
 fn label_message(kind: Kind, reference: String, label: String) -> v1::Label {
-    let kind = match kind {
+    v1::Label { kind: label_kind(kind).into(), reference, label }
+}
+
+fn label_kind(kind: Kind) -> v1::LabelKind {
+    match kind {
         Kind::Address => v1::LabelKind::Address,
         Kind::Transaction => v1::LabelKind::Transaction,
         Kind::Output => v1::LabelKind::Output,
-    };
-    v1::Label { kind: kind.into(), reference, label }
+    }
 }

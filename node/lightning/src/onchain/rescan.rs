@@ -57,6 +57,7 @@ impl Onchain {
         let hash = self.bitcoind.block_hash(height).await.map_err(|error| away(error.to_string()))?;
         let block = self.bitcoind.get_block(&hash).await.map_err(|error| away(explain(error).to_string()))?;
         let BlockData::FullBlock(block) = block else { return Err(away("it returned only the header".into())) };
+        let _held = self.settled.recall_block(&block).await?;
         block_in_place(|| self.calls.queue().with_state(|_| self.wallet.scan(&block, height))).map_err(wallet_error)
     }
 }

@@ -105,7 +105,7 @@ impl LightningNode {
 
     /// Returns the addresses that lost commits may have given out.
     pub fn lost_addresses(&self) -> Vec<String> {
-        let all = labels::all(&*self.onchain.kv).into_iter();
+        let all = labels::all(&self.onchain.kv).into_iter();
         let lost = all.filter(|(kind, _, label)| *kind == Kind::Address && label == OWNER_LOST);
         lost.map(|(_, address, _)| address).collect()
     }

@@ -51,6 +51,7 @@ use crate::{
         events::Events,
         loops::Background,
     },
+    settled::Settled,
 };
 
 /// The parts that a leader provides for its node.
@@ -94,6 +95,7 @@ impl LightningNode {
     pub async fn assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
         let NodeParts { sources, announcement, outbound, metrics, acceptance, reserve, ceiling_sat, .. } = parts;
         let forwards = Arc::new(Forwards::new(Screening::new(acceptance.max_forward_percent, metrics.clone())));
+        let move_history = sources.move_history;
         let state =
             NodeState::load(sources, user_config(&acceptance), forwards.clone(), &*parts.reader, phases).await?;
         let NodeState { core, journal, resume, channel_keys, source, headers, tip } = state;
@@ -118,7 +120,6 @@ impl LightningNode {
         let committer = committer(&common.core, outbox.clone(), history.clone(), process_messages.clone());
 
         let returned_backups = channels::backups(&common, &peers, &history, &channel_keys);
-        let recoveries = channels::recoveries(&common, &peers.dialer, asked)?;
         let backups = returned_backups.backups.clone();
         let channel_parts = ChannelParts {
             acceptance,
@@ -149,7 +150,10 @@ impl LightningNode {
             quarantine: common.quarantine.clone(),
         });
 
-        let onchain = onchain(&common, &gateways, &channels, parts.consolidation_sat_per_vb);
+        let (calls, wallet) = (common.calls.clone(), common.core.wallet.clone());
+        let settled = Arc::new(Settled::new(calls, shared.kv.clone(), wallet, events.ledger.clone()));
+        let recoveries = channels::recoveries(&common, &peers.dialer, settled.clone(), asked)?;
+        let onchain = onchain(&common, &gateways, &channels, settled, parts.consolidation_sat_per_vb);
         let groups = Groups { channels, onchain, payments, gateways, recoveries };
         let node = node(&common, &peers, &events, groups, announcement);
         let background = Background {
@@ -164,6 +168,7 @@ impl LightningNode {
             process_messages,
             policies: peers.policies,
             returned_backups,
+            move_history,
             rapid_sync: parts.rapid_sync.map(|source| (source, outbound)),
         };
         phases.end("assemble");
@@ -230,6 +235,7 @@ fn onchain(
     common: &Common,
     gateways: &Arc<Gateways>,
     channels: &Arc<Channels>,
+    settled: Arc<Settled>,
     consolidation_sat_per_vb: Option<u32>,
 ) -> Arc<Onchain> {
     let Core { shared: Shared { network, fees, bitcoind, kv, broadcaster, .. }, wallet, memory, .. } = &common.core;
@@ -245,6 +251,7 @@ fn onchain(
         broadcaster: broadcaster.clone(),
         kv: kv.clone(),
         channels: channels.clone(),
+        settled,
         mempool_search: Default::default(),
     })
 }

@@ -7,10 +7,9 @@ use std::{
 };
 
 use async_trait::async_trait;
+use bitcoin::Txid;
 use holdfast_model::{
-    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey,
-    MovedCommitments, NotCached, OfferRow, Opening, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus,
-    ReadError, Reader, Recalled,
+    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, MovedCommitments, NotCached, OfferRow, Opening, Page, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -21,6 +20,9 @@ pub struct Invoices {
     pub keys: Mutex<BTreeMap<String, KeyRow>>,
     /// The rows of the keys whose attempt another has followed.
     failed_attempts: Mutex<BTreeMap<String, PaymentRow>>,
+    pub settled: Mutex<BTreeMap<Txid, SettledTransaction>>,
+    /// While it is set, each query for settled transactions fails.
+    pub is_settled_away: Mutex<bool>,
     pub key_reads: Mutex<usize>,
     /// How many queries of any kind the node has made. Each is one statement in Postgres.
     pub reads: Mutex<u64>,
@@ -41,13 +43,25 @@ impl Invoices {
         let rows = Mutex::new(self.rows.lock().unwrap().clone());
         let failed_attempts = Mutex::new(self.failed_attempts.lock().unwrap().clone());
         let histories = Mutex::new(self.histories.lock().unwrap().clone());
+        let settled = Mutex::new(self.settled.lock().unwrap().clone());
         Self {
+            settled,
             rows,
             failed_attempts,
             histories,
             keys: Mutex::new(self.keys.lock().unwrap().clone()),
             ..Self::default()
         }
+    }
+
+    fn settled_where(
+        &self,
+        is_wanted: impl Fn(&SettledTransaction) -> bool,
+    ) -> Result<Vec<SettledTransaction>, ReadError> {
+        if *self.is_settled_away.lock().unwrap() {
+            return Err(ReadError::Unavailable("the query has timed out".into()));
+        }
+        Ok(self.settled.lock().unwrap().values().filter(|row| is_wanted(row)).cloned().collect())
     }
 
     pub fn sent(&self, payment_id: [u8; 32]) -> Option<PaymentRow> {
@@ -159,7 +173,7 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
+    async fn closed_channels(&self, _: Option<&[[u8; 32]]>, _: &Page<[u8; 32]>) -> Result<Vec<ChannelRow>, ReadError> {
         unserved()
     }
 
@@ -211,6 +225,23 @@ impl Reader for Invoices {
 
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
         unserved()
+    }
+
+    async fn settled(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError> {
+        self.settled_where(|row| txids.contains(&row.txid))
+    }
+
+    async fn settled_relatives(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError> {
+        let named = self.settled_where(|row| row.parents.iter().chain([&row.txid]).any(|id| txids.contains(id)))?;
+        self.settled_where(|row| named.iter().any(|named| named.family == row.family))
+    }
+
+    async fn settled_places(&self, range: &TransactionRange) -> Result<Vec<TransactionPlace>, ReadError> {
+        let places = self.settled_where(|_| true)?.into_iter().filter_map(|row| row.place);
+        let mut places = Vec::from_iter(places.filter(|place| range.places.contains(place)));
+        places.sort_by(|a, b| if range.oldest_first { b.cmp(a) } else { a.cmp(b) });
+        places.truncate(range.limit);
+        Ok(places)
     }
 }
 

@@ -30,6 +30,7 @@ pub struct Memory {
     pub parts: BTreeMap<[u8; 32], PaymentPart>,
     /// The ledger's account of the wallet.
     pub wallet_msat: i64,
+    pub ledger_entries: u64,
     pub broadcasts: BTreeSet<Txid>,
     /// Writes that are wrong, whatever the order of commits.
     pub contradictions: Vec<String>,
@@ -145,7 +146,12 @@ impl Memory {
                 Effect::ChannelClosed { channel_id, reason, .. } => {
                     self.close_reasons.entry(*channel_id).or_insert_with(|| reason.clone());
                 }
-                Effect::Ledger(entry) => self.wallet_msat += entry.change_msat(&Account::Wallet),
+                Effect::Ledger(entry) => {
+                    self.wallet_msat += entry.change_msat(&Account::Wallet);
+                    self.ledger_entries += 1;
+                }
+                Effect::Settled(row) => _ = self.invoices.settled.lock().unwrap().insert(row.txid, row.clone()),
+                Effect::Recalled(txid) => _ = self.invoices.settled.lock().unwrap().remove(txid),
                 Effect::Broadcast { txid, .. } => _ = self.broadcasts.insert(*txid),
                 _ => {}
             }

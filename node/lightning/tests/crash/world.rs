@@ -33,6 +33,7 @@ mod reorganised;
 mod repeats;
 mod replays;
 mod retries;
+mod settled;
 mod short_ids;
 mod splits;
 mod stakes;

@@ -3,9 +3,9 @@
 use std::collections::HashSet;
 
 use async_trait::async_trait;
+use bitcoin::Txid;
 use holdfast_model::{
-    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow,
-    Opening, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled,
+    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow, Opening, Page, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -38,8 +38,12 @@ impl Reader for PgReader {
         PgReader::payments(self, limit, before, filter).await
     }
 
-    async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
-        PgReader::channels(self).await
+    async fn closed_channels(
+        &self,
+        among: Option<&[[u8; 32]]>,
+        page: &Page<[u8; 32]>,
+    ) -> Result<Vec<ChannelRow>, ReadError> {
+        PgReader::closed_channels(self, among, page).await
     }
 
     async fn opening(&self, user_channel_id: u128) -> Result<Option<Opening>, ReadError> {
@@ -97,5 +101,17 @@ impl Reader for PgReader {
 
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
         PgReader::ledger_balances(self).await
+    }
+
+    async fn settled(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError> {
+        PgReader::settled(self, txids).await
+    }
+
+    async fn settled_relatives(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError> {
+        PgReader::settled_relatives(self, txids).await
+    }
+
+    async fn settled_places(&self, range: &TransactionRange) -> Result<Vec<TransactionPlace>, ReadError> {
+        PgReader::settled_places(self, range).await
     }
 }

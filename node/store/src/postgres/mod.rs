@@ -35,6 +35,7 @@ mod rows;
 mod scopes;
 pub(crate) mod sequences;
 mod servers;
+mod settled;
 mod snapshots;
 mod text;
 mod versions;

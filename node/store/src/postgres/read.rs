@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use holdfast_model::{ChannelRow, ChannelState, Opening, PeerRow, ReadError};
+use holdfast_model::{ChannelRow, ChannelState, Opening, Page, PeerRow, ReadError};
 use holdfast_postgres::{Deadline, Durability, Failure, PgConfig, Purpose, Session, answered};
 use tokio::runtime::Handle;
 use tokio::sync::{Mutex, OnceCell, Semaphore};
@@ -123,10 +123,19 @@ impl PgReader {
         Self { runtime: Some(runtime), ..self }
     }
 
-    /// All channels, closed ones included.
-    pub async fn channels(&self) -> Result<Vec<ChannelRow>, ReadError> {
-        let sql = format!("{CHANNEL} ORDER BY COALESCE(pending_at, ready_at, closed_at), channel_id");
-        self.list(&sql, &[], channel).await
+    /// A page of the closed channels, by id. With `among`, only of those.
+    pub async fn closed_channels(
+        &self,
+        among: Option<&[[u8; 32]]>,
+        page: &Page<[u8; 32]>,
+    ) -> Result<Vec<ChannelRow>, ReadError> {
+        let sql = format!(
+            "{CHANNEL} WHERE state = 'closed' AND channel_id > $1 AND ($2::bytea[] IS NULL OR channel_id = ANY ($2))
+            ORDER BY channel_id LIMIT $3"
+        );
+        let after = page.after.as_ref().map_or(&[][..], |id| &id[..]);
+        let among = among.map(|ids| Vec::from_iter(ids.iter().map(|id| &id[..])));
+        self.list(&sql, &[&after, &among, &i64::try_from(page.limit).unwrap_or(i64::MAX)], channel).await
     }
 
     /// The channel with this id or user id. If opening it took several attempts, returns the last one.

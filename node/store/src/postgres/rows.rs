@@ -165,6 +165,17 @@ fn effect(effect: &Effect) -> Value {
             "raw": bytea(raw),
         }),
         Effect::Deposit(change) => deposit(change),
+        Effect::Settled(row) => json!({
+            "effect": "settled",
+            "txid": bytea(row.txid.as_ref()),
+            "family": bytea(row.family.as_ref()),
+            "place": row.place.map(|place| bytea(&place.0)),
+            "parents": Vec::from_iter(row.parents.iter().map(|parent| bytea(parent.as_ref()))),
+            "raw": bytea(&row.raw),
+            "details": bytea(&row.details),
+            "booked": row.booked.as_deref().map(bytea),
+        }),
+        Effect::Recalled(txid) => json!({ "effect": "recalled", "txid": bytea(txid.as_ref()) }),
         Effect::Ledger(entry) => json!({
             "effect": "ledger",
             "kind": entry.kind.word(),

@@ -1,7 +1,8 @@
 //! Lists have a connection of their own.
 
+use bitcoin::{Txid, hashes::Hash};
 use futures::{FutureExt, future::LocalBoxFuture};
-use holdfast_model::{ForwardFilter, PaymentFilter, ReadError};
+use holdfast_model::{ForwardFilter, Page, PaymentFilter, ReadError, TransactionPlace, TransactionRange};
 use holdfast_proto::node::v1::FindImportedRequest;
 use holdfast_store::postgres::{PgReader, migrate};
 
@@ -18,6 +19,9 @@ async fn a_slow_list_delays_no_lookup_and_no_health_check() {
     let scoped = PaymentFilter { scope: Some("shop".parse().unwrap()), ..Default::default() };
     let recent = ForwardFilter { since_ms: Some(1), ..Default::default() };
     let imported = FindImportedRequest { limit: 10, ..Default::default() };
+    let first = Page { after: None, limit: 10 };
+    let range = TransactionRange { places: TransactionPlace::between(0, None), oldest_first: false, limit: 10 };
+    let of_block = [Txid::all_zeros(); 100];
     for reader in [PgReader::new(server.config()), PgReader::of_primary(server.config())] {
         // A lock on a table that only the list reads makes it slow.
         for (table, list) in [
@@ -29,7 +33,9 @@ async fn a_slow_list_delays_no_lookup_and_no_health_check() {
             ("forwards", boxed(reader.forwards(10, None, ForwardFilter::default()))),
             ("forwards", boxed(reader.forward_totals(recent))),
             ("ledger", boxed(reader.ledger(10, None))),
-            ("channels", boxed(reader.channels())),
+            ("channels", boxed(reader.closed_channels(None, &first))),
+            ("settled_transactions", boxed(reader.settled_places(&range))),
+            ("settled_transactions", boxed(reader.settled_relatives(&of_block))),
             ("imported_versions", boxed(reader.imported(&imported, None))),
         ] {
             locker.batch_execute(&format!("BEGIN; LOCK holdfast.{table}")).await.unwrap();

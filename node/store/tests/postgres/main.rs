@@ -28,6 +28,7 @@ mod receipts;
 mod refusals;
 mod revoked;
 mod server;
+mod settled;
 mod store;
 mod upgrade;
 mod views;

@@ -1,6 +1,10 @@
 //! A client that reads on from a sequence gets every later row, whatever Postgres' clock did, and a page reads few rows.
 
-use holdfast_model::{Direction, ForwardFilter, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
+use bitcoin::{Txid, hashes::Hash};
+use holdfast_model::{
+    Direction, ForwardFilter, Page, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus, TransactionPlace,
+    TransactionRange,
+};
 use holdfast_store::postgres::{PgReader, migrate};
 use tokio_postgres::Client;
 
@@ -90,6 +94,55 @@ async fn a_page_reads_few_rows_with_any_filter() {
     let read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'payments'";
     let read: i64 = admin.query_one(read, &[]).await.unwrap().get(0);
     assert!((1..1000).contains(&read), "the pages have read {read} rows");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn old_transactions_and_closed_channels_cost_the_same_pages_at_ten_times_their_number() {
+    let server = Server::quick().await;
+    let admin = without_triggers(&server).await;
+    let txid =
+        |number: i32| Txid::from_byte_array(bitcoin::hashes::sha256::Hash::hash(&number.to_be_bytes()).to_byte_array());
+    let mut costs = Vec::new();
+    for (first, last) in [(1, 5000), (5001, 50_000)] {
+        // Each transaction spends from the one before.
+        let rows = format!(
+            "CREATE TEMPORARY TABLE made AS
+                SELECT n, sha256(int4send(n)) AS id, sha256(int4send(n - 1)) AS parent FROM generate_series({first}, {last}) AS n;
+            INSERT INTO holdfast.settled_transactions
+                SELECT id, id, int4send(2147483647 - n) || id, ARRAY[parent], repeat('x', 200)::bytea, '' FROM made;
+            INSERT INTO holdfast.settled_children SELECT parent, id FROM made;
+            INSERT INTO holdfast.channels (channel_id, user_channel_id, state) SELECT id, substr(id, 17), 'closed' FROM made;
+            DROP TABLE made"
+        );
+        admin.batch_execute(&rows).await.unwrap();
+        admin.batch_execute("VACUUM ANALYZE").await.unwrap();
+        admin.batch_execute("SELECT pg_stat_force_next_flush()").await.unwrap();
+        let before = pages_read(&admin).await;
+
+        let reader = PgReader::of_primary(server.config());
+        for oldest_first in [false, true] {
+            let range = TransactionRange { places: TransactionPlace::between(100, None), oldest_first, limit: 10 };
+            assert_eq!(reader.settled_places(&range).await.unwrap().len(), 10);
+        }
+        assert_eq!(reader.settled(&[txid(7)]).await.unwrap().len(), 1);
+        assert_eq!(reader.settled_relatives(&[txid(7)]).await.unwrap().len(), 2);
+        let page = Page { after: Some([128; 32]), limit: 10 };
+        assert_eq!(reader.closed_channels(None, &page).await.unwrap().len(), 10);
+        let (among, page) = ([txid(7).to_byte_array()], Page { after: None, limit: 10 });
+        assert_eq!(reader.closed_channels(Some(&among), &page).await.unwrap().len(), 1);
+        drop(reader);
+        until(&admin, "SELECT NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name LIKE 'holdfast-%-own')")
+            .await;
+        costs.push(pages_read(&admin).await - before);
+    }
+    assert!(costs[0] > 0 && costs[1] * 2 <= costs[0] * 3, "pages: {costs:?}");
+}
+
+/// The server adds a session's pages when that ends.
+async fn pages_read(admin: &Client) -> i64 {
+    let sql = "SELECT sum(heap_blks_hit + heap_blks_read + idx_blks_hit + idx_blks_read)::bigint
+        FROM pg_statio_user_tables WHERE relname IN ('settled_transactions', 'settled_children', 'channels')";
+    admin.query_one(sql, &[]).await.unwrap().get(0)
 }
 
 async fn without_triggers(server: &Server) -> Client {

@@ -1,8 +1,7 @@
 use std::time::Duration;
 
 use holdfast_model::{
-    Batch, ChannelState, CommitError, Direction, Effect, Folded, ForwardFilter, KvKey, KvWrite, MonitorKey,
-    MonitorWrite, PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
+    Batch, ChannelState, CommitError, Direction, Effect, Folded, ForwardFilter, KvKey, KvWrite, MonitorKey, MonitorWrite, Page, PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
 };
 use holdfast_store::postgres::{NodeIdentity, PgCertificate, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError};
 use tokio::time::timeout;
@@ -521,12 +520,18 @@ async fn effects_can_be_queried_and_repeating_them_changes_nothing() {
         ..Batch::default()
     };
     store.commit(&batch).await.unwrap();
-    let (channels, forwards) =
-        (reader.channels().await.unwrap(), reader.forwards(10, None, ForwardFilter::default()).await.unwrap());
+    let (channels, forwards) = (
+        reader.closed_channels(None, &Page { after: None, limit: usize::MAX }).await.unwrap(),
+        reader.forwards(10, None, ForwardFilter::default()).await.unwrap(),
+    );
     store.commit(&batch).await.unwrap();
     server.crash();
     server.launch().await;
-    assert_eq!(reader.channels().await.unwrap(), channels, "changed by a repeat");
+    assert_eq!(
+        reader.closed_channels(None, &Page { after: None, limit: usize::MAX }).await.unwrap(),
+        channels,
+        "changed by a repeat"
+    );
     assert_eq!(reader.forwards(10, None, ForwardFilter::default()).await.unwrap(), forwards, "changed by a repeat");
     assert_eq!(reader.peers().await.unwrap().into_iter().map(|peer| peer.address).collect::<Vec<_>>(), ["b:2"]);
     assert_eq!((forwards.len(), forwards[0].amount_msat, forwards[0].fee_msat), (1, Some(10), None));

@@ -3,7 +3,7 @@
 //! Each receive key has two addresses, P2WPKH and taproot, of which the wallet gives out one. It watches both, so one
 //! index and one pinned key serve them, and a restored database need not know which was given out.
 
-use std::{mem, ops::Range, thread};
+use std::{collections::BTreeMap, mem, ops::Range, thread};
 
 use bdk_wallet::{
     KeychainKind,
@@ -12,7 +12,7 @@ use bdk_wallet::{
     miniscript::{Descriptor, DescriptorPublicKey},
 };
 use bitcoin::{
-    CompressedPublicKey, OutPoint, Script, ScriptBuf, Transaction, TxOut, Txid,
+    Amount, CompressedPublicKey, OutPoint, Script, ScriptBuf, Transaction, TxOut, Txid,
     bip32::{ChildNumber, KeySource, Xpub},
     hashes::Hash,
     secp256k1::{PublicKey, SECP256K1},
@@ -32,15 +32,26 @@ pub(crate) struct Scripts {
     receive: ReceiveScripts,
     /// The change scripts, and the receive scripts that were paid.
     watched: SpkTxOutIndex<Place>,
+    /// The addresses that settled transactions have paid to. `watched` lacks their outputs.
+    settled: BTreeMap<Place, Received>,
+    /// While this is set, new transactions are not searched for the wallet's outputs.
+    pub is_paused: bool,
     staged: keychain_txout::ChangeSet,
+}
+
+/// What an address has received from settled transactions, without those that have lost.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Received {
+    pub payments: u64,
+    pub sum: Amount,
 }
 
 impl Scripts {
     /// Takes the scripts that were derived `before`, if it has the same keys.
     pub(crate) fn new(branches: [Branch; 2], stored: &keychain_txout::ChangeSet, before: Option<&Self>) -> Self {
         let next = branches.each_ref().map(|branch| stored.last_revealed.get(&branch.id).map_or(0, |last| last + 1));
-        let (receive, watched, staged) = Default::default();
-        let mut this = Self { branches, next, receive, watched, staged };
+        let (receive, watched, settled, staged) = Default::default();
+        let mut this = Self { branches, next, receive, watched, settled, is_paused: false, staged };
         for (keychain, next) in KEYCHAINS.into_iter().zip(next) {
             let mut derived = 0;
             if let Some(before) = before.filter(|before| before.branch(keychain).id == this.branch(keychain).id) {
@@ -48,14 +59,54 @@ impl Scripts {
                 if keychain == KeychainKind::External {
                     this.receive = before.receive.clone();
                     this.receive.truncate(derived);
-                }
-                for (place, script) in before.watched.all_spks().range(places(keychain, 0..derived)) {
-                    this.watched.insert_spk(*place, script.clone());
+                } else {
+                    for (place, script) in before.watched.all_spks().range(places(keychain, 0..derived)) {
+                        this.watched.insert_spk(*place, script.clone());
+                    }
                 }
             }
             this.watch(keychain, derived..next + AHEAD);
         }
         this
+    }
+
+    /// Moves everything into a new index, except the outputs that it need not `keep`. BDK's index cannot forget one.
+    pub(crate) fn take(&mut self, keep: impl Fn(OutPoint) -> bool) -> Self {
+        let mut watched = SpkTxOutIndex::default();
+        for (place, script) in self.watched.all_spks().range(places(KeychainKind::Internal, 0..u32::MAX)) {
+            watched.insert_spk(*place, script.clone());
+            if self.watched.is_used(place) {
+                watched.mark_used(place);
+            }
+        }
+        for (place, outpoint, output) in self.watched.txouts().filter(|(_, outpoint, _)| keep(*outpoint)) {
+            watched.insert_spk(*place, output.script_pubkey.clone());
+            watched.scan_txout(outpoint, output);
+        }
+        Self {
+            branches: self.branches.clone(),
+            receive: mem::take(&mut self.receive),
+            watched,
+            settled: mem::take(&mut self.settled),
+            staged: mem::take(&mut self.staged),
+            ..*self
+        }
+    }
+
+    pub(crate) fn settled(&self) -> &BTreeMap<Place, Received> {
+        &self.settled
+    }
+
+    /// Returns what settled transactions have paid to an address, which counts as used from now on.
+    pub(crate) fn settled_mut(&mut self, place: Place) -> &mut Received {
+        self.watched.mark_used(&place);
+        self.settled.entry(place).or_default()
+    }
+
+    /// The index of the last key that any transaction has paid to.
+    pub(crate) fn last_paid(&self, keychain: KeychainKind) -> Option<u32> {
+        let in_memory = self.outputs(keychain, 0..u32::MAX).next_back().map(|(place, _)| place.index);
+        in_memory.max(self.settled.range(places(keychain, 0..u32::MAX)).next_back().map(|(place, _)| place.index))
     }
 
     /// The indexes must continue those of the last call.
@@ -102,7 +153,9 @@ impl Scripts {
     }
 
     pub(crate) fn unmark_used(&mut self, place: Place) {
-        self.watched.unmark_used(&place);
+        if !self.settled.contains_key(&place) {
+            self.watched.unmark_used(&place);
+        }
     }
 
     pub(crate) fn script(&self, place: Place) -> ScriptBuf {
@@ -120,7 +173,8 @@ impl Scripts {
         receives.or_else(|| self.watched.index_of_spk(script.to_owned()).copied())
     }
 
-    /// An output that pays to the wallet, even if it is spent or its transaction was replaced.
+    /// An output that pays to the wallet, even if it is spent or its transaction was replaced. It is absent once both its
+    /// transaction and its spender are settled.
     pub(crate) fn txout(&self, outpoint: OutPoint) -> Option<(&Place, &TxOut)> {
         self.watched.txout(outpoint)
     }
@@ -146,7 +200,9 @@ impl Indexer for Scripts {
     type ChangeSet = ();
 
     fn index_txout(&mut self, outpoint: OutPoint, txout: &TxOut) {
-        if let Some(place) = self.place(&txout.script_pubkey) {
+        if !self.is_paused
+            && let Some(place) = self.place(&txout.script_pubkey)
+        {
             self.watched.insert_spk(place, txout.script_pubkey.clone());
             self.watched.scan_txout(outpoint, txout);
             self.reveal_to(place.keychain, place.index);
@@ -154,6 +210,9 @@ impl Indexer for Scripts {
     }
 
     fn index_tx(&mut self, tx: &Transaction) {
+        if self.is_paused {
+            return;
+        }
         let txid = tx.compute_txid();
         (0..).zip(&tx.output).for_each(|(vout, txout)| self.index_txout(OutPoint { txid, vout }, txout));
     }
@@ -176,7 +235,7 @@ pub(crate) struct Place {
     pub form: Form,
 }
 
-fn places(keychain: KeychainKind, indexes: Range<u32>) -> Range<Place> {
+pub(crate) fn places(keychain: KeychainKind, indexes: Range<u32>) -> Range<Place> {
     let first = |index| Place { keychain, index, form: Form::P2wpkh };
     first(indexes.start)..first(indexes.end)
 }

@@ -13,7 +13,7 @@ use bdk_wallet::{
     AddressInfo,
     chain::{BlockId, CheckPoint},
 };
-use bitcoin::{Block, TxOut};
+use bitcoin::{Block, BlockHash, TxOut};
 use holdfast_model::{Deposit, KvKey};
 
 use crate::{
@@ -99,6 +99,13 @@ impl Taproot {
 
     pub(crate) fn has_overlooked(&self, height: u32) -> bool {
         self.searched.is_some_and(|searched| searched < height)
+    }
+
+    /// Drops the note about a settled block, unless the search for overlooked deposits may still come to it.
+    pub(crate) fn forget(&self, kv: &Kv, block: BlockHash, tip: u32) {
+        if !self.has_overlooked(tip) {
+            infallible(kv.remove(REPORTED, "", &block.to_string(), false));
+        }
     }
 
     /// Notes the new tip, unless an overlooked block comes before it.

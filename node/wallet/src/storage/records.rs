@@ -1,7 +1,7 @@
 //! The wallet's records in the database: one for each block, transaction and promised coin, and one for the addresses. A
 //! commit writes only the records that changed, however large the wallet is.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bdk_wallet::{ChangeSet, chain::Merge};
 use bitcoin::Txid;
@@ -42,7 +42,7 @@ impl Records {
         // Sorted, because the changes of the old format are numbered and follow the base.
         let records: BTreeMap<&str, &[u8]> = kv
             .into_iter()
-            .filter(|(key, _)| key.primary == NAMESPACE)
+            .filter(|(key, _)| key.primary == NAMESPACE && key.secondary.is_empty())
             .map(|(key, value)| (key.key.as_str(), value.as_slice()))
             .collect();
         if records.is_empty() {
@@ -88,6 +88,23 @@ impl Records {
             }
         }
     }
+}
+
+/// Removes the records of these transactions, and their entries in the blocks at `heights`. The chain is at `tip`.
+pub(crate) fn remove_transactions(kv: &Kv, txids: &HashSet<Txid>, heights: BTreeSet<u32>, tip: u32) {
+    txids.iter().for_each(|txid| remove(kv, &tx_key(*txid)));
+    for height in heights {
+        let key = block_key(height);
+        let mut record = read(kv, &key);
+        record.tx_graph.anchors.retain(|(_, txid)| !txids.contains(txid));
+        let is_needless = record.tx_graph.anchors.is_empty() && is_pruned(height, tip);
+        if is_needless || record.is_empty() { remove(kv, &key) } else { put(kv, &key, &record) }
+    }
+}
+
+/// Whether the wallet keeps the block at this height only for the sake of its transactions.
+pub(crate) fn is_pruned(height: u32, tip: u32) -> bool {
+    height > 0 && height + BLOCKS_KEPT <= tip
 }
 
 /// Splits a change by record.

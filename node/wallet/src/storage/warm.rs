@@ -1,8 +1,10 @@
 //! Reads the stored wallet, and keeps a standby's copy of it current.
 
+use std::mem;
+
 use bdk_wallet::{
     ChangeSet, LoadError, LoadMismatch,
-    chain::{BlockId, DescriptorExt, Merge, TxUpdate},
+    chain::{DescriptorExt, Merge, TxUpdate},
     descriptor::ExtendedDescriptor,
 };
 use bitcoin::Network;
@@ -10,7 +12,10 @@ use holdfast_model::KvKey;
 
 use crate::{
     addresses::scripts::KEYCHAINS,
-    storage::records::{BLOCKS_KEPT, NAMESPACE, Records},
+    storage::{
+        records::{NAMESPACE, Records},
+        remains::Remains,
+    },
     transactions::graph::Graph,
     wallet::WalletError,
 };
@@ -27,24 +32,24 @@ impl WarmWallet {
     pub const NAMESPACE: &str = NAMESPACE;
 
     /// Applies the `changes`, after which the database has `all`. Reads all of them again if a change is no addition, as after
-    /// a reorganisation or a restore. After an error it is empty.
+    /// a restore, or when transactions have settled. After an error it is empty.
     pub fn follow<'a>(
         &mut self,
-        all: impl IntoIterator<Item = (&'a KvKey, &'a Vec<u8>)>,
+        all: impl IntoIterator<Item = (&'a KvKey, &'a Vec<u8>)> + Copy,
         changes: impl IntoIterator<Item = Change<'a>>,
     ) -> Result<(), WalletError> {
         let mut changes = changes.into_iter().filter(|(key, ..)| key.primary == NAMESPACE).peekable();
         let continues = match &mut self.0 {
             Some(_) if changes.peek().is_none() => true,
             Some((wallet, records)) if !records.is_old() => {
-                additions(changes, wallet.latest_checkpoint().height()).and_then(|new| add(wallet, new)).is_some()
+                additions(changes).and_then(|new| add(wallet, new)).is_some()
             }
             _ => false,
         };
         if !continues {
             let before = self.0.take().map(|(wallet, _)| wallet);
             let Some((records, whole)) = Records::load(all)? else { return Ok(()) };
-            self.0 = Some((Graph::load(whole, before)?, records));
+            self.0 = Some((Graph::load(whole, Remains::load(all)?, before)?, records));
         }
         Ok(())
     }
@@ -71,25 +76,27 @@ impl WarmWallet {
     }
 }
 
-/// What the changes add. `None` if they take away anything but a promise or a block below the kept ones.
-fn additions<'a>(changes: impl Iterator<Item = Change<'a>>, tip: u32) -> Option<ChangeSet> {
+/// What the changes add. `None` if they take away anything but a promise or a block, or concern settled transactions.
+fn additions<'a>(changes: impl Iterator<Item = Change<'a>>) -> Option<ChangeSet> {
     let parse = |bytes: Option<&[u8]>| bytes.map_or(Some(ChangeSet::default()), |it| serde_json::from_slice(it).ok());
-    let (mut all, mut pruned) = (ChangeSet::default(), 0);
-    for (_, old, new) in changes {
+    let mut all = ChangeSet::default();
+    for (key, old, new) in changes {
+        if Remains::has(key) {
+            return None;
+        }
         let (mut old, mut new): (ChangeSet, ChangeSet) = (parse(old)?, parse(new)?);
-        for coin in std::mem::take(&mut old.locked_outpoints.outpoints).into_keys() {
+        for coin in mem::take(&mut old.locked_outpoints.outpoints).into_keys() {
             new.locked_outpoints.outpoints.entry(coin).or_insert(false);
         }
-        if new.is_empty() {
-            pruned = std::mem::take(&mut old.local_chain.blocks).into_keys().fold(pruned, u32::max);
+        for height in mem::take(&mut old.local_chain.blocks).into_keys() {
+            new.local_chain.blocks.entry(height).or_insert(None);
         }
-        // A merge keeps the second hash of a block, but the greater index or time.
+        // A merge keeps the greater index or time.
         let mut both = new.clone();
         both.merge(old);
         (both == new).then(|| all.merge(new))?;
     }
-    let tip = all.local_chain.blocks.keys().copied().fold(tip, u32::max);
-    (pruned == 0 || pruned + BLOCKS_KEPT <= tip).then_some(all)
+    Some(all)
 }
 
 /// After `None`, the wallet is half changed.
@@ -106,19 +113,13 @@ fn add(wallet: &mut Graph, new: ChangeSet) -> Option<()> {
         if is_locked { wallet.lock_outpoint(coin) } else { wallet.unlock_outpoint(coin) }
     }
     if !local_chain.is_empty() || !tx_graph.is_empty() {
-        let mut chain = wallet.latest_checkpoint();
-        for (height, hash) in local_chain.blocks {
-            let block = BlockId { height, hash: hash? };
-            chain.get(height).is_none_or(|known| known.block_id() == block).then_some(())?;
-            chain = chain.insert(block);
-        }
         let mut tx_update = TxUpdate::default();
         tx_update.txs.extend(tx_graph.txs);
         tx_update.txouts = tx_graph.txouts;
         tx_update.anchors = tx_graph.anchors;
         tx_update.seen_ats.extend(tx_graph.first_seen.into_iter().chain(tx_graph.last_seen));
         tx_update.evicted_ats.extend(tx_graph.last_evicted);
-        wallet.apply_update(chain, tx_update).ok()?;
+        wallet.apply_stored(local_chain, tx_update).ok()?;
     }
     // The database has all of it already.
     wallet.take_staged();

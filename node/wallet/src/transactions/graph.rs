@@ -3,23 +3,25 @@
 
 use std::{
     cell::OnceCell,
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     mem,
+    sync::Arc,
 };
 
 use bdk_wallet::{
     ChangeSet, KeychainKind, LoadError, LocalOutput, WalletTx,
     chain::{
         CheckPoint, ConfirmationBlockTime, IndexedTxGraph, Indexer, Merge, TxGraph, TxUpdate, indexed_tx_graph,
-        local_chain::{self, ApplyHeaderError, CannotConnectError, LocalChain},
+        local_chain::{self, ApplyHeaderError, CannotConnectError, LocalChain, MissingGenesisError},
         tx_graph,
     },
     descriptor::ExtendedDescriptor,
 };
-use bitcoin::{Address, Block, Network, OutPoint, Script, Transaction, Txid};
+use bitcoin::{Address, Block, Network, OutPoint, Script, Transaction, TxOut, Txid};
 
 use crate::{
     addresses::scripts::{Branch, Place, Scripts},
+    storage::remains::Remains,
     transactions::{
         conflicts::{DoubleSpent, double_spent},
         view::{Indexed, View},
@@ -39,7 +41,7 @@ pub(crate) struct Graph {
 
 impl Graph {
     /// Takes the scripts of the addresses from the wallet `before`, as far as it has them.
-    pub(crate) fn load(whole: ChangeSet, before: Option<Self>) -> Result<Self, WalletError> {
+    pub(crate) fn load(whole: ChangeSet, remains: Remains, before: Option<Self>) -> Result<Self, WalletError> {
         if whole.is_empty() {
             return Err(WalletError::Empty);
         }
@@ -57,10 +59,14 @@ impl Graph {
         for (txid, at) in mem::take(&mut tx_graph.first_seen) {
             let _ = indexed.insert_seen_at(txid, at);
         }
+        tx_graph.txouts.extend(remains.spent.clone());
         indexed.apply_changeset(indexed_tx_graph::ChangeSet { tx_graph, indexer: () });
+        for (place, received) in remains.received {
+            *indexed.index.settled_mut(place) = received;
+        }
         Ok(Self {
             network: network.ok_or_else(|| Box::new(LoadError::MissingNetwork))?,
-            view: View::of(&indexed, &local_chain),
+            view: View::of(&indexed, &local_chain, remains.spent),
             chain: LocalChain::from_changeset(local_chain).map_err(|_| Box::new(LoadError::MissingGenesis))?,
             indexed,
             locked: locked_outpoints.outpoints.into_iter().filter_map(|(coin, is)| is.then_some(coin)).collect(),
@@ -169,12 +175,37 @@ impl Graph {
         update: TxUpdate<ConfirmationBlockTime>,
     ) -> Result<(), CannotConnectError> {
         let blocks = self.chain.apply_update(chain)?;
-        // A known transaction may pay to an address that the wallet did not watch before.
-        update.txs.iter().for_each(|tx| self.indexed.index.index_tx(tx));
-        let shown = update.txs.iter().map(|tx| tx.compute_txid()).collect();
+        self.take_in(blocks, update);
+        Ok(())
+    }
+
+    /// Follows a leader's records. Their blocks may replace or remove known ones.
+    pub(crate) fn apply_stored(
+        &mut self,
+        blocks: local_chain::ChangeSet,
+        update: TxUpdate<ConfirmationBlockTime>,
+    ) -> Result<(), MissingGenesisError> {
+        self.chain.apply_changeset(&blocks)?;
+        self.take_in(blocks, update);
+        Ok(())
+    }
+
+    fn take_in(&mut self, blocks: local_chain::ChangeSet, update: TxUpdate<ConfirmationBlockTime>) {
+        let shown: Vec<Txid> = update.txs.iter().map(|tx| tx.compute_txid()).collect();
+        for (txid, tx) in shown.iter().zip(&update.txs) {
+            // A known transaction may pay to an address that the wallet did not watch before.
+            let is_known = self.tx_graph().get_tx(*txid).is_some();
+            for (coin, output) in (0..).map(|vout| OutPoint::new(*txid, vout)).zip(&tx.output) {
+                let was_unwatched = self.scripts().txout(coin).is_none();
+                self.indexed.index.index_txout(coin, output);
+                // A standby looks at the transaction again only if its record changes.
+                if is_known && was_unwatched && self.scripts().txout(coin).is_some() {
+                    self.staged.tx_graph.txouts.insert(coin, output.clone());
+                }
+            }
+        }
         let found = self.indexed.apply_update(update).tx_graph;
         self.changed(blocks, found, shown);
-        Ok(())
     }
 
     /// Ignores a transaction that neither concerns the wallet nor conflicts with one that does.
@@ -186,6 +217,76 @@ impl Graph {
     pub(crate) fn evict(&mut self, txid: Txid, at: u64) {
         let found = self.indexed.insert_evicted_at(txid, at).tx_graph;
         self.changed(local_chain::ChangeSet::default(), found, Vec::new());
+    }
+
+    /// Forgets settled transactions, and stages nothing. `links` are the outputs that they have made or spent, each with
+    /// its content if the other side stays.
+    ///
+    /// BDK's graph cannot forget, so this copies the rest into a new one.
+    pub(crate) fn remove(&mut self, txids: &HashSet<Txid>, links: &BTreeMap<OutPoint, Option<TxOut>>) {
+        self.view.spent.retain(|coin, _| !links.contains_key(coin));
+        self.view.spent.extend(links.iter().filter_map(|(coin, output)| Some((*coin, output.clone()?))));
+        let (old, spent) = (self.indexed.graph(), &self.view.spent);
+        let outputs = old.floating_txouts().filter(|(coin, _)| !links.contains_key(coin));
+        let outputs: HashMap<_, _> =
+            outputs.map(|(coin, output)| (coin, output.clone())).chain(spent.clone()).collect();
+        let kept: HashSet<Txid> = old.full_txs().map(|node| node.txid).filter(|txid| !txids.contains(txid)).collect();
+        let scripts = self.indexed.index.take(|coin| kept.contains(&coin.txid) || outputs.contains_key(&coin));
+
+        let mut new: Indexed = IndexedTxGraph::new(scripts);
+        new.index.is_paused = true;
+        let old = self.indexed.graph();
+        for node in old.full_txs().filter(|node| kept.contains(&node.txid)) {
+            let txid = node.txid;
+            node.anchors.iter().for_each(|anchor| _ = new.insert_anchor(txid, *anchor));
+            [node.first_seen, node.last_seen].into_iter().flatten().for_each(|at| _ = new.insert_seen_at(txid, at));
+            old.get_last_evicted(txid).into_iter().for_each(|at| _ = new.insert_evicted_at(txid, at));
+            let _ = new.insert_tx(node.tx);
+        }
+        outputs.into_iter().for_each(|(coin, output)| _ = new.insert_txout(coin, output));
+        new.index.is_paused = false;
+        self.indexed = new;
+
+        let pruned = self.view.remove(txids, self.chain.tip().height());
+        // Cannot fail: the genesis block is never pruned.
+        self.chain.apply_changeset(&pruned).expect("the chain keeps its first block");
+        self.double_spent.take();
+    }
+
+    /// Takes back settled transactions with their blocks, and the `outputs` that they spend. Only the `own` outputs count
+    /// as the wallet's. A rescan must find any other, because only a rescan reports its deposit.
+    pub(crate) fn restore(
+        &mut self,
+        transactions: Vec<(Arc<Transaction>, Option<ConfirmationBlockTime>)>,
+        outputs: Vec<(OutPoint, TxOut)>,
+        own: Vec<(OutPoint, TxOut)>,
+    ) {
+        let (mut update, mut blocks) = (TxUpdate::default(), local_chain::ChangeSet::default());
+        let mut shown = Vec::new();
+        for (tx, anchor) in transactions {
+            let txid = tx.compute_txid();
+            if let Some(anchor) = anchor {
+                update.anchors.insert((anchor, txid));
+                if !self.view.has_block(anchor.block_id.height) {
+                    blocks.blocks.insert(anchor.block_id.height, Some(anchor.block_id.hash));
+                }
+            }
+            update.txs.push(tx);
+            shown.push(txid);
+        }
+        // Cannot fail: this removes no block.
+        self.chain.apply_changeset(&blocks).expect("the chain keeps its first block");
+        own.iter().for_each(|(coin, output)| self.indexed.index.index_txout(*coin, output));
+        self.indexed.index.is_paused = true;
+        outputs.into_iter().for_each(|(coin, output)| _ = self.indexed.insert_txout(coin, output));
+        let found = self.indexed.apply_update(update).tx_graph;
+        self.indexed.index.is_paused = false;
+        self.changed(blocks, found, shown);
+    }
+
+    /// Notes that only one side of a spent output is in memory or, with `None`, that this is no longer so.
+    pub(crate) fn set_spent(&mut self, coin: OutPoint, output: Option<TxOut>) {
+        self.view.set_spent(&self.indexed, coin, output);
     }
 
     /// All changes since the last call.

@@ -4,10 +4,15 @@ use std::{collections::HashMap, sync::Arc};
 
 use bdk_wallet::{KeychainKind, chain::ChainPosition};
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid};
+use holdfast_model::{TransactionPlace, TransactionRange};
 
-use crate::{addresses::scripts::Scripts, transactions::graph::Graph, wallet::Wallet};
+use crate::{
+    addresses::scripts::Scripts,
+    transactions::{graph::Graph, view::Position},
+    wallet::Wallet,
+};
 
-/// The wallet as if no unconfirmed transaction existed.
+/// The wallet as if no unconfirmed transaction existed, and without its settled ones.
 #[derive(Clone)]
 pub struct History {
     /// Oldest first.
@@ -33,6 +38,10 @@ impl MinedLog {
             self.all.insert(mined.txid, mined);
             self.added.push(mined.txid);
         }
+    }
+
+    pub(crate) fn get(&self, txid: &Txid) -> Option<&Mined> {
+        self.all.get(txid)
     }
 
     pub(crate) fn remove(&mut self, txid: &Txid) {
@@ -77,6 +86,22 @@ pub struct Listed {
     pub block: Option<(u32, BlockHash)>,
     /// Of its block, or when the wallet first saw it. In seconds since the Unix epoch.
     pub time_s: u64,
+    /// [`Movement::spent_sat`] of a settled transaction, whose coins the wallet has forgotten.
+    pub(crate) spent_sat: Option<Vec<Option<u64>>>,
+}
+
+impl Listed {
+    pub fn place(&self) -> TransactionPlace {
+        TransactionPlace::new(self.block.map(|(height, _)| height), self.txid)
+    }
+
+    fn of(place: &TransactionPlace, (tx, position): &(Arc<Transaction>, Position)) -> Self {
+        let (block, time_s) = match *position {
+            ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
+            ChainPosition::Unconfirmed { first_seen, .. } => (None, first_seen.unwrap_or(0)),
+        };
+        Self { txid: place.txid(), tx: tx.clone(), block, time_s, spent_sat: None }
+    }
 }
 
 impl Movement {
@@ -117,18 +142,22 @@ impl Wallet {
         Some(history(wallet, added.iter().filter_map(|txid| log.all.get(txid)).copied().collect()))
     }
 
-    /// The unconfirmed transactions, and those in blocks from this height on.
-    pub fn transactions(&self, from_height: u32) -> Vec<Listed> {
+    /// The transactions in a range that are not settled, in its order.
+    pub fn transactions(&self, range: &TransactionRange) -> Vec<Listed> {
+        if range.places.is_empty() {
+            return Vec::new();
+        }
         let inner = self.lock();
-        let listed = inner.wallet.view().relevant.iter().filter_map(|(txid, (tx, position))| {
-            let (block, time_s) = match *position {
-                ChainPosition::Confirmed { anchor, .. } if anchor.block_id.height < from_height => return None,
-                ChainPosition::Confirmed { anchor, .. } => (Some(anchor.block_id.into()), anchor.confirmation_time),
-                ChainPosition::Unconfirmed { first_seen, .. } => (None, first_seen.unwrap_or(0)),
-            };
-            Some(Listed { txid: *txid, tx: tx.clone(), block, time_s })
-        });
-        listed.collect()
+        let all =
+            inner.wallet.view().relevant.range(range.places.clone()).map(|(place, known)| Listed::of(place, known));
+        if range.oldest_first { all.rev().take(range.limit).collect() } else { all.take(range.limit).collect() }
+    }
+
+    /// One of the [`Self::transactions`].
+    pub fn listed(&self, txid: Txid) -> Option<Listed> {
+        let inner = self.lock();
+        let place = inner.wallet.view().place(txid)?;
+        Some(Listed::of(&place, inner.wallet.view().relevant.get(&place)?))
     }
 
     /// It takes most of the time, so a list asks only for the page that it shows.
@@ -137,7 +166,8 @@ impl Wallet {
         let scripts = inner.wallet.scripts();
         // The wallet has not taken in the outputs of a deposit in the mempool.
         let paid = listed.tx.output.iter().map(|output| Some(scripts.place(&output.script_pubkey)?.keychain));
-        Movement { paid: paid.collect(), ..Movement::of(scripts, listed.txid, listed.tx.clone()) }
+        let known = Movement::of(scripts, listed.txid, listed.tx.clone());
+        Movement { paid: paid.collect(), spent_sat: listed.spent_sat.clone().unwrap_or(known.spent_sat), tx: known.tx }
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {

@@ -49,7 +49,14 @@ impl Wallet {
     pub fn incoming_transactions(&self) -> Vec<Listed> {
         let inner = self.lock();
         let new = inner.deposits.kept().filter(|(txid, _)| inner.wallet.tx_graph().get_tx(**txid).is_none());
-        new.map(|(txid, (tx, time_s))| Listed { txid: *txid, tx: tx.clone(), block: None, time_s: *time_s }).collect()
+        new.map(|(txid, (tx, time_s))| Listed {
+            txid: *txid,
+            tx: tx.clone(),
+            block: None,
+            time_s: *time_s,
+            spent_sat: None,
+        })
+        .collect()
     }
 
     /// The transactions of deposits in the mempool that only an earlier leader has seen.

@@ -14,10 +14,12 @@ use bdk_wallet::{
         TxUpdate, local_chain, tx_graph,
     },
 };
-use bitcoin::{Amount, BlockHash, OutPoint, Transaction, Txid};
+use bitcoin::{Amount, BlockHash, OutPoint, Transaction, TxOut, Txid};
+use holdfast_model::TransactionPlace;
 
 use crate::{
     addresses::scripts::Scripts,
+    storage::records::is_pruned,
     transactions::{
         history::{Mined, MinedLog, Movement},
         unconfirmed::parents,
@@ -25,7 +27,7 @@ use crate::{
 };
 
 pub(crate) type Indexed = IndexedTxGraph<ConfirmationBlockTime, Scripts>;
-type Position = ChainPosition<ConfirmationBlockTime>;
+pub(crate) type Position = ChainPosition<ConfirmationBlockTime>;
 
 #[derive(Default)]
 pub(crate) struct View {
@@ -34,12 +36,14 @@ pub(crate) struct View {
     /// All others.
     pub lost: BTreeSet<Txid>,
     /// Those with a position that concern the wallet, and of these the unconfirmed and the mined ones.
-    pub relevant: BTreeMap<Txid, (Arc<Transaction>, Position)>,
+    pub relevant: BTreeMap<TransactionPlace, (Arc<Transaction>, Position)>,
     pub unconfirmed: BTreeSet<Txid>,
     pub mined: MinedLog,
     /// The block rewards.
     pub rewards: BTreeSet<Txid>,
     pub unspent: BTreeMap<(Amount, OutPoint), LocalOutput>,
+    /// The outputs that a settled transaction has made or spent, while the other side is still here.
+    pub spent: BTreeMap<OutPoint, TxOut>,
     /// The coins that a block has created and none has spent, and their value.
     mined_coins: HashSet<OutPoint>,
     pub mined_coins_sat: u64,
@@ -49,8 +53,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) fn of(indexed: &Indexed, blocks: &local_chain::ChangeSet) -> Self {
-        let mut view = Self::default();
+    pub(crate) fn of(indexed: &Indexed, blocks: &local_chain::ChangeSet, spent: BTreeMap<OutPoint, TxOut>) -> Self {
+        let mut view = Self { spent, ..Self::default() };
         view.blocks.apply(blocks);
         for (txid, anchors) in indexed.graph().all_anchors() {
             anchors.iter().for_each(|anchor| view.anchored.entry(anchor.block_id.height).or_default().push(*txid));
@@ -86,6 +90,49 @@ impl View {
         }
     }
 
+    /// Returns the position of a transaction that concerns the wallet in its lists.
+    pub(crate) fn place(&self, txid: Txid) -> Option<TransactionPlace> {
+        Some(place(txid, self.positions.get(&txid)?)).filter(|place| self.relevant.contains_key(place))
+    }
+
+    pub(crate) fn has_block(&self, height: u32) -> bool {
+        self.blocks.0.contains_key(&height)
+    }
+
+    /// Forgets settled transactions. Returns the removal of the old blocks that have no others.
+    pub(crate) fn remove(&mut self, txids: &HashSet<Txid>, tip: u32) -> local_chain::ChangeSet {
+        for txid in txids {
+            self.remove_position(*txid);
+            self.lost.remove(txid);
+            self.rewards.remove(txid);
+            self.mined.remove(txid);
+        }
+        self.positions.shrink_to_fit();
+        self.anchored.retain(|_, anchored| {
+            anchored.retain(|txid| !txids.contains(txid));
+            !anchored.is_empty()
+        });
+        let is_needless = |height: &u32| is_pruned(*height, tip) && !self.anchored.contains_key(height);
+        let pruned = self.blocks.0.keys().copied().filter(is_needless).map(|height| (height, None)).collect();
+        self.blocks.apply(&pruned);
+        pruned
+    }
+
+    /// Adds an output to [`Self::spent`], or removes it.
+    pub(crate) fn set_spent(&mut self, indexed: &Indexed, coin: OutPoint, output: Option<TxOut>) {
+        match output {
+            Some(output) => self.spent.insert(coin, output),
+            None => self.spent.remove(&coin),
+        };
+        self.note_coin(indexed, coin);
+    }
+
+    fn remove_position(&mut self, txid: Txid) {
+        if let Some(position) = self.positions.remove(&txid) {
+            self.relevant.remove(&place(txid, &position));
+        }
+    }
+
     /// These transactions with their parents, children and rivals, and so on. The search ends at those in blocks, because
     /// no other transaction can change their position.
     fn affected(&self, graph: &TxGraph<ConfirmationBlockTime>, mut ahead: Vec<Txid>) -> TxGraph<ConfirmationBlockTime> {
@@ -114,7 +161,7 @@ impl View {
     /// Works out the positions of a part of the transactions, and all that follows from them.
     fn decide(&mut self, indexed: &Indexed, part: &TxGraph<ConfirmationBlockTime>) {
         for node in part.full_txs() {
-            self.positions.remove(&node.txid);
+            self.remove_position(node.txid);
         }
         let Ok(tip) = self.blocks.get_chain_tip();
         let canonical = part.list_canonical_txs(&self.blocks, tip, CanonicalizationParams::default());
@@ -143,15 +190,14 @@ impl View {
         } else {
             self.mined.remove(&txid);
         }
-        match position {
-            Some(position) => self.relevant.insert(txid, (movement.tx, position)),
-            None => self.relevant.remove(&txid),
-        };
+        if let Some(position) = position {
+            self.relevant.insert(place(txid, &position), (movement.tx, position));
+        }
     }
 
     fn note_coin(&mut self, indexed: &Indexed, outpoint: OutPoint) {
         let Some((place, txout)) = indexed.index.txout(outpoint) else { return };
-        let made = self.positions.get(&outpoint.txid);
+        let made = self.positions.get(&outpoint.txid).filter(|_| !self.spent.contains_key(&outpoint));
         let spent = indexed.graph().outspends(outpoint).iter().find_map(|spender| self.positions.get(spender));
         if let (Some(&chain_position), None) = (made, spent) {
             let (keychain, derivation_index, txout) = (place.keychain, place.index, txout.clone());
@@ -168,6 +214,10 @@ impl View {
             self.mined_coins_sat += txout.value.to_sat();
         }
     }
+}
+
+fn place(txid: Txid, position: &Position) -> TransactionPlace {
+    TransactionPlace::new(position.confirmation_height_upper_bound(), txid)
 }
 
 fn include(set: &mut BTreeSet<Txid>, txid: Txid, is_member: bool) {

@@ -35,6 +35,7 @@ use crate::{
     commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},
+    settled::Settled,
 };
 
 /// How often to look for a new block.
@@ -53,6 +54,7 @@ pub struct RecoveryParts {
     pub keys: Arc<RemoteKeys>,
     pub network: Network,
     pub wallet: Arc<Wallet>,
+    pub settled: Arc<Settled>,
     pub sweeper: Arc<Sweeper>,
     pub dialer: Arc<Dialer>,
     pub bitcoind: Arc<Bitcoind>,
@@ -286,6 +288,10 @@ impl Recoveries {
         }
         let has_coins = outputs.iter().any(|ours| ours.takes == Takes::Wallet);
         let block = if has_coins { Some((self.block(close.block).await?, close.height)) } else { None };
+        let _held = match &block {
+            Some((block, _)) => Some(self.parts.settled.recall_block(block).await.map_err(io::Error::other)?),
+            None => None,
+        };
         recovery.close = Some(Close { outputs, given: true, htlcs, ..close.clone() });
         self.commit(parsed.channel, recovery, block, sweeps);
         Ok(())

@@ -1,4 +1,6 @@
 //! What became of a withdrawal: it waits or has confirmed, was replaced, or can no longer confirm.
+//!
+//! For one that may be old, first [recall its versions](crate::settled::Settled::recall_versions).
 
 use std::{collections::HashMap, iter};
 
@@ -22,7 +24,7 @@ const REPLACED: &str = "replaced";
 const MERGES: &str = "merges";
 
 /// For how many blocks the balance lists a failed withdrawal: a week.
-const LISTED_BLOCKS: u32 = 1008;
+pub(crate) const LISTED_BLOCKS: u32 = 1008;
 
 /// The transactions from which a repeated request gets its answer.
 pub(crate) struct Versions {
@@ -57,7 +59,8 @@ impl Onchain {
         self.kv.get(SENDS, &txid.to_string()).filter(|script| !script.is_empty()).map(ScriptBuf::from_bytes)
     }
 
-    pub(crate) fn versions_of(&self, first: Txid) -> Result<Versions, Error> {
+    pub(crate) async fn versions_of(&self, first: Txid) -> Result<Versions, Error> {
+        let _held = self.settled.recall_versions(&[first]).await?;
         self.versions_up_to(first, self.paying(first)?)
     }
 

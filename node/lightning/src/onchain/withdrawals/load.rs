@@ -36,6 +36,7 @@ impl Onchain {
             KeyUse::Done(row) if row.request == failure_mark(&hash) => KeyFact::Closed,
             KeyUse::Done(row) if key.matches(row.request) => {
                 let first = Txid::from_byte_array(row.payment_id);
+                let _held = self.settled.recall_versions(&[first]).await?;
                 KeyFact::Signed { first, fate: self.fate(first)? }
             }
             KeyUse::Pending(pending) if pending.serves(key) => KeyFact::Pending(pending.error()),
@@ -60,8 +61,14 @@ impl Onchain {
         let mut facts = OrderFacts { loss, state: outcome.state(), ..OrderFacts::default() };
         let signed = Txid::from_slice(&outcome.txid).ok();
         let coin = outcome.coin.and_then(|coin| Some(OutPoint::new(Txid::from_slice(&coin.txid).ok()?, coin.vout)));
+        // This recalls the spenders of the coin too.
+        let _held = self.settled.recall(&Vec::from_iter(signed.into_iter().chain(coin.map(|coin| coin.txid)))).await?;
         if loss.is_some() && matches!(facts.state, OrderState::InUse | OrderState::CarriedOut) {
-            facts.found = self.adopt_lost(&request.payees, signed, coin);
+            // The signers name the last version that they have signed, and an earlier one may have prevailed.
+            let earlier = coin.map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
+            let candidates = Vec::from_iter(signed.into_iter().chain(earlier));
+            let _held = self.settled.recall_versions(&candidates).await?;
+            facts.found = self.adopt_lost(&request.payees, candidates);
         }
         if let (Some(coin), Some(signed), None) = (coin, signed, facts.found) {
             let spent = self.wallet.double_spent().get(&coin.txid).map(|it| it.confirmations);
@@ -77,16 +84,14 @@ impl Onchain {
     }
 
     /// Returns the wallet's version of an order's transaction, if that pays all that the request asks for.
-    fn adopt_lost(&self, payees: &Payees, signed: Option<Txid>, coin: Option<OutPoint>) -> Option<Txid> {
+    fn adopt_lost(&self, payees: &Payees, candidates: Vec<Txid>) -> Option<Txid> {
         let pays_all = |txid: &Txid| {
             self.wallet.sent(*txid).is_some_and(|(tx, _)| match payees.pays() {
                 Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
                 _ => payees.paid_sat(&tx) > 0,
             })
         };
-        // The signers name the last version that they have signed, and an earlier one may have prevailed.
-        let earlier = coin.map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
-        let versions = signed.into_iter().chain(earlier).filter(pays_all);
+        let versions = candidates.into_iter().filter(pays_all);
         let txid = versions.filter_map(|txid| self.paying(txid).ok()).find(|txid| self.wallet.knows(*txid))?;
         let (tx, _) = self.wallet.sent(txid)?;
         // The wallet could not tell it from a funding. A merge stays irreplaceable, because its originals may be lost.

@@ -99,7 +99,10 @@ impl Onchain {
     /// Gives the answer of a state in which the request begins nothing.
     async fn answer(&self, request: &Request, state: State) -> Result<v1::SendCoinsResponse, Error> {
         let answer = match state {
-            State::Sent { first, paying } => self.sent_before(request, first, paying),
+            State::Sent { first, paying } => {
+                let _held = self.settled.recall_versions(&[first, paying]).await?;
+                self.sent_before(request, first, paying)
+            }
             State::Waiting(record) if request.message.send_when_approved => {
                 Ok(v1::SendCoinsResponse { waiting: Some((*record).into()), ..Default::default() })
             }

@@ -24,6 +24,11 @@ pub(crate) fn record(kv: &BufferedKv, txid: Txid, details: &SendDetails) {
     }
 }
 
+/// The transactions that this one has replaced, as far as the records tell.
+pub(crate) fn replaced_by(kv: &BufferedKv, txid: Txid) -> Vec<Txid> {
+    stored::read_or_skip(kv, NAMESPACE, &txid.to_string(), stored::json).unwrap_or_default()
+}
+
 /// Whether the records prove that the two serve no request in common. Lost and older transactions have no record.
 pub(super) fn are_unrelated(kv: &BufferedKv, one: Txid, other: Txid) -> bool {
     first_versions(kv, one).zip(first_versions(kv, other)).is_some_and(|(one, other)| one.is_disjoint(&other))

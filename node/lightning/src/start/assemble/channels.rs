@@ -29,6 +29,7 @@ use crate::{
         screeners::Screeners,
     },
     peers::dialer::Dialer,
+    settled::Settled,
     start::{error::StartError, shared::Shared, state::Core},
 };
 
@@ -172,7 +173,12 @@ pub fn backups(
     }
 }
 
-pub fn recoveries(common: &Common, dialer: &Arc<Dialer>, asked: Arc<Asked>) -> Result<Arc<Recoveries>, StartError> {
+pub fn recoveries(
+    common: &Common,
+    dialer: &Arc<Dialer>,
+    settled: Arc<Settled>,
+    asked: Arc<Asked>,
+) -> Result<Arc<Recoveries>, StartError> {
     let Core { shared, records, wallet, chain_monitor, manager, sweeper, .. } = &common.core;
     let Shared { network, keys, bitcoind, kv, .. } = shared;
     let parts = RecoveryParts {
@@ -186,6 +192,7 @@ pub fn recoveries(common: &Common, dialer: &Arc<Dialer>, asked: Arc<Asked>) -> R
         sweeper: sweeper.clone(),
         dialer: dialer.clone(),
         bitcoind: bitcoind.clone(),
+        settled,
         asked,
         unfunded: common.unfunded.clone(),
     };

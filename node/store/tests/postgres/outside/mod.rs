@@ -11,7 +11,8 @@ use std::collections::{HashMap, HashSet};
 use std::time::{Duration, Instant};
 
 use holdfast_model::{
-    Batch, ChannelState, Direction, Effect, KvKey, KvWrite, PaymentFilter, PaymentStatus, ReadError, Store, storable,
+    Batch, ChannelState, Direction, Effect, KvKey, KvWrite, Page, PaymentFilter, PaymentStatus, ReadError, Store,
+    storable,
 };
 use holdfast_store::postgres::PgReader;
 use tokio::time::timeout;
@@ -187,7 +188,8 @@ async fn p9_the_errors_of_many_channels_fit_into_one_commit() {
     let reason = "\u{fffd}".repeat(65_000);
     let effects = (0..1400).map(|_| closed(values.fresh_id(), 2, reason.clone())).collect();
     store.commit(&Batch { effects, ..Batch::default() }).await.unwrap();
-    let rows = PgReader::new(server.config()).channels().await.unwrap();
+    let rows =
+        PgReader::new(server.config()).closed_channels(None, &Page { after: None, limit: usize::MAX }).await.unwrap();
     assert_eq!(rows.len(), 1400);
     assert_eq!(rows[0].close_reason, Some("\u{fffd}".repeat(341) + "..."));
 }

@@ -1,6 +1,6 @@
 //! Runs every query whose parameters or rows come from outside.
 
-use holdfast_model::{ExpiredInvoices, ForwardFilter, PaymentFilter, PaymentOrder, ReadError};
+use holdfast_model::{ExpiredInvoices, ForwardFilter, Page, PaymentFilter, PaymentOrder, ReadError};
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 use holdfast_store::postgres::PgReader;
 use tokio_postgres::Client;
@@ -64,7 +64,7 @@ pub async fn list(reader: &PgReader) -> Result<(), ReadError> {
     reader.offers(u32::MAX, None).await?;
     reader.forwards(u32::MAX, None, ForwardFilter::default()).await?;
     reader.forward_totals(ForwardFilter::default()).await?;
-    reader.channels().await?;
+    reader.closed_channels(None, &Page { after: None, limit: usize::MAX }).await?;
     reader.peers().await?;
     reader.records("withdrawals").await?;
     reader.ledger(u32::MAX, None).await?;

@@ -3,7 +3,7 @@
 use bitcoin::{BlockHash, OutPoint, Txid, hashes::Hash};
 use holdfast_model::{
     Account, Deposit, DepositStanding, Direction, Effect, EntryKind, KvKey, KvWrite, LedgerEntry, PartHop,
-    PaymentChange, PaymentKind, PaymentPart, PaymentStatus,
+    PaymentChange, PaymentKind, PaymentPart, PaymentStatus, SettledTransaction, TransactionPlace,
 };
 use serde_json::json;
 
@@ -68,7 +68,17 @@ impl Values {
             }
             Effect::Broadcast { .. } => Effect::Deposit(self.deposit()),
             Effect::Deposit(_) => Effect::Ledger(self.entry()),
-            Effect::Ledger(_) => Effect::CommitsLost,
+            Effect::Ledger(_) => Effect::Settled(SettledTransaction {
+                txid: Txid::from_byte_array(self.id()),
+                family: Txid::from_byte_array(self.id()),
+                place: self.maybe(|it| TransactionPlace::new(Some(it.0.u32(..)), Txid::from_byte_array(it.id()))),
+                parents: (0..self.0.u8(..4)).map(|_| Txid::from_byte_array(self.id())).collect(),
+                raw: self.bytes(20_000),
+                details: self.bytes(2000),
+                booked: self.maybe(|it| it.bytes(2000)),
+            }),
+            Effect::Settled(_) => Effect::Recalled(Txid::from_byte_array(self.id())),
+            Effect::Recalled(_) => Effect::CommitsLost,
         }
     }
 

@@ -322,5 +322,5 @@ fn a_scan_finds_missed_transactions_once() {
     assert!(wallet.scan(&missed, 1).unwrap().is_empty(), "it is known now");
     assert!(wallet.scan(&missed, 3).unwrap().is_empty(), "the wallet ignores blocks above its tip");
     assert!(matches!(wallet.scan(&missed, 2), Err(WalletError::Reorganised(2))));
-    assert!(wallet.addresses(false)[0].is_used);
+    assert!(crate::tests::all_addresses(&wallet, false)[0].is_used);
 }

@@ -1,39 +1,15 @@
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::Arc,
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use bitcoin::{Block, OutPoint, Transaction, constants::genesis_block};
-use lightning::chain::{BestBlock, Listen};
+use lightning::chain::Listen;
 use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
 
 use super::*;
 use crate::{
     History, Wallet,
-    tests::{CHANGE, Memory, RECEIVE, block, open, pay},
+    storage::records::BLOCKS_KEPT,
+    tests::{Memory, Standby, block, open, pay, whole_list},
 };
-
-type Stored = HashMap<KvKey, Vec<u8>>;
-
-#[derive(Default)]
-struct Standby {
-    warm: WarmWallet,
-    seen: Stored,
-}
-
-impl Standby {
-    fn follow(&mut self, now: Stored) {
-        let keys = now.keys().chain(self.seen.keys().filter(|key| !now.contains_key(key)));
-        let changes = keys.map(|key| (key, self.seen.get(key).map(Vec::as_slice), now.get(key).map(Vec::as_slice)));
-        self.warm.follow(&now, changes.filter(|(_, old, new)| old != new)).unwrap();
-        self.seen = now;
-    }
-
-    fn take_over(self) -> Wallet {
-        let (birthday, kv) = (BestBlock::from_network(Network::Regtest), Arc::new(Memory::default()));
-        Wallet::take_over(self.warm, [RECEIVE, CHANGE], Network::Regtest, &self.seen, birthday, kv).unwrap()
-    }
-}
 
 /// All that the wallet says. BDK's own wallet, which earlier releases use, must read the same from the records.
 fn said(wallet: &Wallet, kv: &Memory) -> impl PartialEq + std::fmt::Debug + use<> {
@@ -45,7 +21,8 @@ fn said(wallet: &Wallet, kv: &Memory) -> impl PartialEq + std::fmt::Debug + use<
     assert_eq!(coins, plain.list_unspent().map(|coin| coin.outpoint).collect());
     let height =
         |known: bdk_wallet::WalletTx<'_>| (known.tx_node.txid, known.chain_position.confirmation_height_upper_bound());
-    let heights: BTreeSet<_> = wallet.transactions(0).iter().map(|tx| (tx.txid, tx.block.map(|at| at.0))).collect();
+    let heights: BTreeSet<_> =
+        wallet.transactions(&whole_list()).iter().map(|tx| (tx.txid, tx.block.map(|at| at.0))).collect();
     assert_eq!(heights, plain.transactions().map(height).collect());
     assert_eq!(balance.confirmed_sat, plain.balance().confirmed.to_sat());
     assert_eq!(balance.confirmed_sat + balance.pending_sat, plain.balance().total().to_sat());
@@ -132,13 +109,13 @@ proptest! {
             said(&leader, &kv);
         }
         standby.follow(kv.0.lock().unwrap().clone());
-        prop_assert_eq!(said(&standby.take_over(), &kv), said(&leader, &kv));
+        prop_assert_eq!(said(&standby.take_over(&Arc::default()), &kv), said(&leader, &kv));
         prop_assert_eq!(said(&open(&kv), &kv), said(&leader, &kv));
     }
 }
 
 #[test]
-fn only_a_change_that_takes_something_away_reads_the_whole_wallet_again() {
+fn only_a_change_that_takes_a_transaction_away_reads_the_whole_wallet_again() {
     let kv = Arc::new(Memory::default());
     let leader = open(&kv);
     let mine = |height, previous, salt| {
@@ -155,14 +132,16 @@ fn only_a_change_that_takes_something_away_reads_the_whole_wallet_again() {
         let keys = now.keys().chain(before.keys());
         let changes = keys.map(|key| (key, before.get(key).map(Vec::as_slice), now.get(key).map(Vec::as_slice)));
         let (wallet, _) = standby.warm.0.as_mut().unwrap();
-        let new = additions(changes.filter(|(_, old, new)| old != new), wallet.latest_checkpoint().height());
+        let new = additions(changes.filter(|(_, old, new)| old != new));
         standby.seen = now.clone();
         new.and_then(|new| add(wallet, new)).is_some()
     };
     mine(BLOCKS_KEPT + 6, fork, 1);
     assert!(is_addition(), "a new address, a deposit, and a block that makes an old one go");
     mine(BLOCKS_KEPT + 6, fork, 2);
-    assert!(!is_addition());
+    assert!(is_addition(), "a reorganisation");
+    kv.0.lock().unwrap().retain(|key, _| !key.key.starts_with("tx-"));
+    assert!(!is_addition(), "a restore");
 }
 
 #[test]
@@ -183,6 +162,6 @@ fn a_transaction_keeps_the_time_at_which_it_was_first_seen() {
     whole.tx_graph.txs.insert(Arc::new(deposit));
     whole.tx_graph.first_seen.insert(txid, 5);
     whole.tx_graph.last_seen.insert(txid, 9);
-    let position = Graph::load(whole, None).unwrap().get_tx(txid).unwrap().chain_position;
+    let position = Graph::load(whole, Remains::default(), None).unwrap().get_tx(txid).unwrap().chain_position;
     assert_eq!(position, bdk_wallet::chain::ChainPosition::Unconfirmed { first_seen: Some(5), last_seen: Some(9) });
 }

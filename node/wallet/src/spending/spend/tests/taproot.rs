@@ -18,7 +18,9 @@ fn taproot_coins_pay_for_their_own_size_once_the_signers_can_spend_them() {
     mine(&wallet, vec![pay(paid, COIN, 1)]);
 
     let next = open(&kv);
-    let listed = Vec::from_iter(next.addresses(false).iter().map(|given| (given.form, given.received.to_sat())));
+    let listed = Vec::from_iter(
+        crate::tests::all_addresses(&next, false).iter().map(|given| (given.form, given.received.to_sat())),
+    );
     assert_eq!(listed, [(Form::Taproot, 0), (Form::Taproot, COIN), (Form::P2wpkh, 0)]);
     let usable = || (next.balance().confirmed_sat, next.balance().spendable_sat, next.claim_coins().len());
     assert_eq!((usable(), next.unpaid_in_a_row()), ((COIN, 0, 0), 1));

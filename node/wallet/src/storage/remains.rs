@@ -1,0 +1,83 @@
+//! The little that the wallet keeps of settled transactions, and its records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bdk_wallet::KeychainKind;
+use bitcoin::{Amount, OutPoint, TxOut};
+use holdfast_model::KvKey;
+use serde::Serialize;
+
+use crate::{
+    addresses::scripts::{Form, Place, Received, places},
+    storage::records::{Kv, NAMESPACE, RecordsError, infallible},
+};
+
+/// The secondary namespace, within the wallet's.
+const SETTLED: &str = "settled";
+const SPENT: &str = "spent-";
+/// How many keys share one record of what they have received.
+const KEYS_A_RECORD: u32 = 256;
+
+#[derive(Default)]
+pub(crate) struct Remains {
+    /// The spent outputs of which only one side is in memory: the transaction that has made one, or its spender. Without
+    /// this, the first would seem to have a coin, and the second to spend a stranger's.
+    pub spent: BTreeMap<OutPoint, TxOut>,
+    /// The addresses that settled transactions have paid to.
+    pub received: BTreeMap<Place, Received>,
+}
+
+/// One address in a record: whether it is for change, its index, whether it is taproot, its payments, and their sum.
+type Entry = (bool, u32, bool, u64, u64);
+
+impl Remains {
+    pub(crate) fn load<'a>(kv: impl IntoIterator<Item = (&'a KvKey, &'a Vec<u8>)>) -> Result<Self, RecordsError> {
+        let mut all = Self::default();
+        for (key, bytes) in kv.into_iter().filter(|(key, _)| Self::has(key)) {
+            let malformed = |error| RecordsError::Parse { key: key.key.clone(), error };
+            if key.key.starts_with(SPENT) {
+                all.spent.extend([serde_json::from_slice::<(OutPoint, TxOut)>(bytes).map_err(malformed)?]);
+                continue;
+            }
+            for entry in serde_json::from_slice::<Vec<Entry>>(bytes).map_err(malformed)? {
+                let (is_change, index, is_taproot, payments, sat) = entry;
+                let keychain = if is_change { KeychainKind::Internal } else { KeychainKind::External };
+                let form = if is_taproot { Form::Taproot } else { Form::P2wpkh };
+                all.received.insert(Place { keychain, index, form }, Received { payments, sum: Amount::from_sat(sat) });
+            }
+        }
+        Ok(all)
+    }
+
+    /// Whether a record is one of these.
+    pub(crate) fn has(key: &KvKey) -> bool {
+        key.primary == NAMESPACE && key.secondary == SETTLED
+    }
+}
+
+/// Writes the record of a spent output, or removes it.
+pub(crate) fn write_spent(kv: &Kv, coin: OutPoint, output: Option<&TxOut>) {
+    let key = format!("{SPENT}{coin}");
+    match output {
+        Some(output) => put(kv, &key, &(coin, output)),
+        None => infallible(kv.remove(NAMESPACE, SETTLED, &key, false)),
+    }
+}
+
+/// Writes the records that contain the `changed` addresses.
+pub(crate) fn write_received(kv: &Kv, all: &BTreeMap<Place, Received>, changed: impl Iterator<Item = Place>) {
+    let records: BTreeSet<_> = changed.map(|place| (place.keychain, place.index / KEYS_A_RECORD)).collect();
+    for (keychain, number) in records {
+        let is_change = keychain == KeychainKind::Internal;
+        let entry = |(place, paid): (&Place, &Received)| -> Entry {
+            (is_change, place.index, place.form == Form::Taproot, paid.payments, paid.sum.to_sat())
+        };
+        let entries = all.range(places(keychain, number * KEYS_A_RECORD..(number + 1) * KEYS_A_RECORD)).map(entry);
+        put(kv, &format!("received-{}-{number}", u8::from(is_change)), &Vec::from_iter(entries));
+    }
+}
+
+fn put(kv: &Kv, key: &str, value: &impl Serialize) {
+    // Cannot fail: numbers and texts.
+    infallible(kv.write(NAMESPACE, SETTLED, key, serde_json::to_vec(value).expect("the remains encode")));
+}
