@@ -1,7 +1,7 @@
 //! How a handler asks the leader: within the token's [scope](crate::scope), and with the checks of
 //! [`receiving`](crate::receiving).
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bitcoin::Network;
 use futures::FutureExt;
@@ -113,6 +113,28 @@ impl Call {
         ask_all!(self.quickly(), list_channels, channels, v1::ListChannelsRequest { closed, ..Default::default() })
             .await
     }
+
+    /// The closed channels that may still change. An older leader adds all others.
+    pub async fn watched_closed_channels(&self) -> Result<Vec<v1::Channel>, Status> {
+        let request = v1::ListChannelsRequest { closed: true, only_watched: true, ..Default::default() };
+        ask_all!(self.quickly(), list_channels, channels, request).await
+    }
+
+    /// The channels with these ids, whether open or closed.
+    pub async fn channels_among(&self, mut ids: HashSet<String>) -> Result<Vec<v1::Channel>, Status> {
+        let mut found = Vec::new();
+        // A channel that closes meanwhile is in the second list.
+        for closed in [false, true] {
+            if ids.is_empty() {
+                break;
+            }
+            let request =
+                v1::ListChannelsRequest { closed, channel_ids: Vec::from_iter(ids.clone()), ..Default::default() };
+            let listed: Vec<v1::Channel> = ask_all!(self.quickly(), list_channels, channels, request).await?;
+            found.extend(listed.into_iter().filter(|channel| ids.remove(&channel.channel_id)));
+        }
+        Ok(found)
+    }
 }
 
 /// Answers that all clients share.
@@ -141,19 +163,25 @@ impl Call {
 
     /// Of the channels that these payments came by. The report of a payment must not wait for them, so some may be missing.
     pub async fn short_ids(&self, payments: &[v1::Payment]) -> Arc<ShortIds> {
-        let (call, mut wanted) = (self.for_all(), payments.iter().flat_map(|it| &it.parts).map(|it| &it.channel_id));
-        let ask = || async {
-            let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
-            let named = open.into_iter().chain(closed).filter(|it| !it.short_channel_id.is_empty());
-            Ok(named.map(|it| (it.channel_id, it.short_channel_id)).collect())
+        let (call, wanted) = (self.for_all(), payments.iter().flat_map(|it| &it.parts).map(|it| &it.channel_id));
+        let named = |channels: Vec<v1::Channel>| {
+            channels
+                .into_iter()
+                .filter(|it| !it.short_channel_id.is_empty())
+                .map(|it| (it.channel_id, it.short_channel_id))
         };
+        let ask = || async { Ok(named(call.channels(false).await?).collect()) };
         let read = async {
-            let known = self.gateway.short_ids.get(Duration::MAX, ask()).await?;
-            if wanted.all(|id| known.contains_key(id)) {
-                Ok(known)
-            } else {
-                self.gateway.short_ids.get(POLL, ask()).await
+            let mut open = self.gateway.short_ids.get(Duration::MAX, ask()).await?;
+            if !wanted.clone().all(|id| open.contains_key(id)) {
+                open = self.gateway.short_ids.get(POLL, ask()).await?;
             }
+            let others = wanted.filter(|id| id.len() == 64 && !open.contains_key(*id));
+            let others = call.channels_among(others.cloned().collect()).await?;
+            if !others.is_empty() {
+                Arc::make_mut(&mut open).extend(named(others));
+            }
+            Ok::<_, Status>(open)
         };
         match payments.iter().all(|it| it.parts.is_empty()) {
             true => Arc::default(),

@@ -145,7 +145,7 @@ pub async fn list(call: Call, request: lnrpc::ListChannelsRequest) -> Result<lnr
 }
 
 pub async fn pending(call: Call, _: lnrpc::PendingChannelsRequest) -> Result<lnrpc::PendingChannelsResponse, Status> {
-    let (info, open, closed) = tokio::try_join!(call.info(), call.channels(false), call.channels(true))?;
+    let (info, open, closed) = tokio::try_join!(call.info(), call.channels(false), call.watched_closed_channels())?;
     let tip = info.block_height;
     let mut answer = lnrpc::PendingChannelsResponse::default();
     for opening in open.iter().filter(|channel| is_opening(channel)) {
@@ -229,7 +229,7 @@ pub async fn subscribe(call: Call, _: lnrpc::ChannelEventSubscription, answers: 
     // Shared answers do not wait for other readers, so they hide no change.
     let mut known = by_point(&call.polled_channels().await?);
     let height = call.polled_info().await?.block_height;
-    let mut closed = call.channels(true).await?;
+    let mut closed = call.watched_closed_channels().await?;
     closed
         .retain(|it| (is_waiting(it) || it.closing_height > Some(height)) && !known.contains_key(&it.funding_outpoint));
     let mut closing: Vec<_> = closed.into_iter().map(|it| it.channel_id).collect();

@@ -45,17 +45,23 @@ pub async fn history(
     call: Call,
     request: lnrpc::ForwardingHistoryRequest,
 ) -> Result<lnrpc::ForwardingHistoryResponse, Status> {
-    let ids = short_ids(&call).await?;
+    // The node knows a closed channel only by its id, so a filter by short ids needs them all.
+    let mut ids = HashMap::new();
+    if !request.incoming_chan_ids.is_empty() || !request.outgoing_chan_ids.is_empty() {
+        let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+        ids = short_ids(open.iter().chain(&closed));
+    }
     let (since, until) = (timestamp(request.start_time), timestamp(request.end_time));
     let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) } as usize;
-    let mut forwarding_events = Vec::new();
     let (Some(incoming_channel_ids), Some(outgoing_channel_ids)) =
         (among(&ids, &request.incoming_chan_ids), among(&ids, &request.outgoing_chan_ids))
     else {
-        return Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index: request.index_offset });
+        return Ok(lnrpc::ForwardingHistoryResponse {
+            forwarding_events: vec![],
+            last_offset_index: request.index_offset,
+        });
     };
     let mut period = v1::ListForwardsRequest {
-        page_size: 1000,
         since,
         until,
         from_oldest: Some(request.index_offset.into()),
@@ -63,32 +69,35 @@ pub async fn history(
         outgoing_channel_ids,
         ..Default::default()
     };
-    while forwarding_events.len() < most {
+    let mut forwards = Vec::new();
+    while forwards.len() < most {
+        period.page_size = i32::try_from(most - forwards.len()).unwrap_or(i32::MAX);
         let page = ask!(call, list_forwards, period.clone()).await?;
         if !page.oldest_first {
             return Err(Status::unimplemented("the leader is older than this gateway: upgrade the replicas"));
         }
-        forwarding_events.extend(page.forwards.iter().map(|it| forwarding_event(it, &ids)));
+        forwards.extend(page.forwards);
         if page.next_page_token.is_empty() {
             break;
         }
         period.page_token = page.next_page_token;
     }
-    forwarding_events.truncate(most);
+    let used = forwards.iter().flat_map(|it| [it.incoming_channel_id.clone(), it.outgoing_channel_id.clone()]);
+    let channels = call.channels_among(used.collect()).await?;
+    let ids = short_ids(&channels);
+    let mut forwarding_events: Vec<_> = forwards.iter().map(|it| forwarding_event(it, &ids)).collect();
     if request.peer_alias_lookup {
-        add_aliases(&call, &mut forwarding_events).await?;
+        add_aliases(&call, channels, &mut forwarding_events).await?;
     }
     let last_offset_index = request.index_offset.saturating_add(unsigned(forwarding_events.len()));
     Ok(lnrpc::ForwardingHistoryResponse { forwarding_events, last_offset_index })
 }
 
-async fn add_aliases(call: &Call, events: &mut [lnrpc::ForwardingEvent]) -> Result<(), Status> {
-    let used: HashSet<u64> = events.iter().flat_map(|it| [it.chan_id_in, it.chan_id_out]).collect();
-    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
+async fn add_aliases(call: &Call, used: Vec<v1::Channel>, events: &mut [lnrpc::ForwardingEvent]) -> Result<(), Status> {
     let mut peers: HashMap<u64, String> =
-        open.into_iter().chain(closed).map(|it| (chan_id(&it.short_channel_id), it.counterparty)).collect();
+        used.into_iter().map(|it| (chan_id(&it.short_channel_id), it.counterparty)).collect();
     // All channels without a short id share the 0.
-    peers.retain(|id, _| *id != 0 && used.contains(id));
+    peers.remove(&0);
     let aliases = graph::aliases(call, peers.values().cloned().collect()).await?;
     let alias = |id: u64| peers.get(&id).and_then(|peer| aliases.get(peer)).cloned().unwrap_or_default();
     for event in events {
@@ -108,7 +117,7 @@ pub async fn subscribe(call: Call, _: routerrpc::SubscribeHtlcEventsRequest, ans
             let Some(Subject::Forward(forward)) = &entry.event.subject else { continue };
             let channels = [&forward.incoming_channel_id, &forward.outgoing_channel_id];
             if !channels.iter().all(|id| ids.contains_key(*id)) {
-                ids = short_ids(&call).await?;
+                ids.extend(short_ids(&call.channels_among(channels.into_iter().cloned().collect()).await?));
             }
             let [incoming_channel_id, outgoing_channel_id] = channels.map(|id| ids.get(id).copied().unwrap_or(0));
             let [outgoing_amt_msat, fee_msat] =
@@ -135,10 +144,9 @@ pub async fn subscribe(call: Call, _: routerrpc::SubscribeHtlcEventsRequest, ans
     }
 }
 
-/// Of open and closed channels, by their ids.
-async fn short_ids(call: &Call) -> Result<HashMap<String, u64>, Status> {
-    let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
-    Ok(open.into_iter().chain(closed).map(|channel| (channel.channel_id, chan_id(&channel.short_channel_id))).collect())
+/// The short ids of these channels, by their ids.
+fn short_ids<'a>(channels: impl IntoIterator<Item = &'a v1::Channel>) -> HashMap<String, u64> {
+    channels.into_iter().map(|channel| (channel.channel_id.clone(), chan_id(&channel.short_channel_id))).collect()
 }
 
 /// The ids of the channels with these short ids, as a filter. `None` if no forward can match it.

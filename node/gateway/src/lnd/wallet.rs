@@ -226,17 +226,18 @@ pub async fn transactions(
     };
     let (start, end) = (height(request.start_height, 0), height(request.end_height, i32::MAX));
     call.fence_withdrawals().await?;
-    let mut all = read(&call, start.min(end)).await?;
-    all.retain(|transaction| transaction.block_height.unwrap_or(i32::MAX) <= start.max(end));
-    if start <= end {
-        all.reverse();
-    }
-    let (tip, most) = (
-        call.info().await?.block_height,
-        if request.max_transactions == 0 { u32::MAX } else { request.max_transactions },
-    );
-    let page = all.into_iter().skip(request.index_offset as usize).take(most as usize);
-    let mut transactions: Vec<_> = page.map(|listed| transaction(listed, tip)).collect();
+    let selection = v1::ListTransactionsRequest {
+        from_height: start.min(end),
+        to_height: Some(start.max(end)).filter(|height| *height < i32::MAX),
+        oldest_first: start <= end,
+        skip_count: request.index_offset.into(),
+        include_mempool: true,
+        ..Default::default()
+    };
+    let most = if request.max_transactions == 0 { u32::MAX } else { request.max_transactions };
+    let page = select(&call, selection, most as usize).await?;
+    let tip = call.info().await?.block_height;
+    let mut transactions: Vec<_> = page.into_iter().map(|listed| transaction(listed, tip)).collect();
     transactions.sort_by_key(|it| it.num_confirmations);
     let first_index = if transactions.is_empty() { 0 } else { request.index_offset.into() };
     Ok(lnrpc::TransactionDetails {
@@ -252,7 +253,8 @@ pub async fn one_transaction(
 ) -> Result<lnrpc::Transaction, Status> {
     let txid =
         request.txid.parse::<Txid>().map_err(|_| Status::invalid_argument("txid must be 64 hex digits"))?.to_string();
-    let found = read(&call, 0).await?.into_iter().find(|listed| listed.txid == txid);
+    let selection = v1::ListTransactionsRequest { txid: txid.clone(), include_mempool: true, ..Default::default() };
+    let found = select(&call, selection, 1).await?.pop();
     let found = found.ok_or_else(|| Status::not_found(format!("the wallet has no transaction {txid}")))?;
     Ok(transaction(found, call.info().await?.block_height))
 }
@@ -328,6 +330,41 @@ async fn read(call: &Call, from_height: i32) -> Result<Vec<v1::Transaction>, Sta
     ask_all!(call, list_transactions, transactions, request).await
 }
 
+/// Returns the first `most` transactions that a request selects.
+async fn select(
+    call: &Call,
+    mut request: v1::ListTransactionsRequest,
+    most: usize,
+) -> Result<Vec<v1::Transaction>, Status> {
+    let mut all = Vec::new();
+    loop {
+        request.page_size = i32::try_from(most - all.len()).unwrap_or(i32::MAX);
+        let page = ask!(call, list_transactions, request.clone()).await?;
+        if !page.filtered {
+            return Ok(select_from(read(call, request.from_height).await?, &request, most));
+        }
+        all.extend(page.transactions);
+        if page.next_page_token.is_empty() || all.len() >= most {
+            return Ok(all);
+        }
+        request.page_token = page.next_page_token;
+    }
+}
+
+/// Applies the filters that a leader of version 0.7 ignores to its whole list.
+fn select_from(
+    mut all: Vec<v1::Transaction>,
+    request: &v1::ListTransactionsRequest,
+    most: usize,
+) -> Vec<v1::Transaction> {
+    all.retain(|it| it.block_height.unwrap_or(i32::MAX) <= request.to_height.unwrap_or(i32::MAX));
+    all.retain(|it| request.txid.is_empty() || it.txid == request.txid);
+    if request.oldest_first {
+        all.reverse();
+    }
+    all.into_iter().skip(unsigned(request.skip_count)).take(most).collect()
+}
+
 fn confirmations(height: Option<i32>, tip: i32) -> i32 {
     height.map_or(0, |height| (tip - height).max(0) + 1)
 }
@@ -396,6 +433,19 @@ mod tests {
             told.note(&event);
             assert_eq!(told.news(all.to_vec()).into_iter().map(|it| it.txid).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn the_gateway_filters_the_list_of_an_older_leader() {
+        let listed =
+            |(txid, block_height): (&str, _)| v1::Transaction { txid: txid.into(), block_height, ..Default::default() };
+        let all = [("d", None), ("c", Some(3)), ("b", Some(2)), ("a", Some(1))].map(listed);
+        let txids =
+            |request, most| String::from_iter(select_from(all.to_vec(), &request, most).into_iter().map(|it| it.txid));
+        let any = v1::ListTransactionsRequest::default;
+        assert_eq!(txids(v1::ListTransactionsRequest { to_height: Some(3), ..any() }, 2), "cb");
+        assert_eq!(txids(v1::ListTransactionsRequest { oldest_first: true, skip_count: 1, ..any() }, 9), "bcd");
+        assert_eq!(txids(v1::ListTransactionsRequest { txid: "b".into(), ..any() }, 1), "b");
     }
 
     #[test]

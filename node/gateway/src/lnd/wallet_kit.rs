@@ -72,7 +72,8 @@ pub async fn label(
     }
     let (reference, status) = (txid_text(&txid), format!("transaction label '{label}' added"));
     if !overwrite {
-        let labels: Vec<v1::Label> = ask_all!(call, list_labels, labels, v1::ListLabelsRequest::default()).await?;
+        let asked = v1::ListLabelsRequest { reference: reference.clone(), ..Default::default() };
+        let labels: Vec<v1::Label> = ask_all!(call, list_labels, labels, asked).await?;
         if labels.iter().any(|label| label.reference == reference) {
             return Err(Status::already_exists("transaction already labelled"));
         }
