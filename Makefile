@@ -360,12 +360,13 @@ bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
 # `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE, INTERVAL and LND_STORE=postgres.
-# `aged` takes SIZES in percent, STEPS, LOAD in seconds, and its RATE.
+# `aged` takes SIZES in percent, STEPS, LOAD in seconds, its RATE, and the DEPOSITS of the step `ages`.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
-		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE))
+		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE)) \
+		$(if $(DEPOSITS),--deposits $(DEPOSITS))
 endif
 ifeq ($(or $(ONLY),signatures),signatures)
 	@$(CARGO) bench --quiet --workspace --bench signatures

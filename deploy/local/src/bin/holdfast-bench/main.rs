@@ -47,6 +47,9 @@ struct Arguments {
     /// The part `aged` takes only these steps, in this order
     #[arg(long, value_delimiter = ',', value_enum, default_values_t = aged::Step::value_variants().to_vec())]
     steps: Vec<aged::Step>,
+    /// The younger node of the step `ages` has this many spent deposits, and ten payments for each
+    #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(10..=20_000))]
+    deposits: u32,
     /// The part `aged` makes at least this many payments beside the node's background work
     #[arg(long, default_value_t = 1000)]
     payments: usize,
@@ -145,7 +148,10 @@ async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
         report.trips = trips::measure().await?;
         trips::print(&report.trips);
     }
-    if arguments.only.contains(&Part::Aged) {
+    if arguments.only.contains(&Part::Aged) && arguments.steps.contains(&aged::Step::Ages) {
+        report.ages = aged::ages::compare(arguments).await?;
+    }
+    if arguments.only.contains(&Part::Aged) && arguments.steps != [aged::Step::Ages] {
         for size in &arguments.sizes {
             report.aged.push(aged::measure(aged::Size(*size), arguments).await?);
         }

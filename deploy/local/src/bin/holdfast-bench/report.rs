@@ -7,7 +7,7 @@ use holdfast_local::programs::Programs;
 use serde::Serialize;
 
 use crate::{
-    aged::Aged,
+    aged::{Aged, ages::Age},
     fronts::Figures,
     latency::Latency,
     payments::{Comparison, Rate},
@@ -26,6 +26,7 @@ pub struct Report {
     pub trips: Vec<Trips>,
     pub takeovers: Vec<Takeovers>,
     pub aged: Vec<Aged>,
+    pub ages: Vec<Age>,
     pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
 }
@@ -52,6 +53,7 @@ impl Report {
             trips: Vec::new(),
             takeovers: Vec::new(),
             aged: Vec::new(),
+            ages: Vec::new(),
             latencies: Vec::new(),
             soak: None,
         }

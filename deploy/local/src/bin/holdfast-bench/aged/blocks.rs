@@ -21,20 +21,20 @@ const IN_FULL_BLOCK: u32 = 4000;
 const COINS: u64 = 2 * IN_FULL_BLOCK as u64 + 100;
 const COIN: Amount = Amount::from_sat(400_000);
 const DEPOSIT: Amount = Amount::from_sat(10_000);
-/// One address in this many gets a deposit.
-const STRIDE: u32 = 5;
 
 pub struct Miner<'a> {
     deployment: &'a Deployment,
     /// The parent key of our node's addresses.
     ours: Xpub,
+    /// One address in this many gets a deposit.
+    stride: u32,
     deposits: u32,
     coins: VecDeque<(OutPoint, Amount)>,
     mined: Vec<Transaction>,
 }
 
 impl<'a> Miner<'a> {
-    pub async fn new(deployment: &'a Deployment) -> Result<Self> {
+    pub async fn new(deployment: &'a Deployment, stride: u32) -> Result<Self> {
         let (_, mut client) = deployment.leader().await?;
         let descriptor = client.get_descriptors(v1::GetDescriptorsRequest {}).await?.into_inner().receive;
         let account = descriptor.split([']', '(', '/']).find(|part| part.starts_with("tpub"));
@@ -43,7 +43,7 @@ impl<'a> Miner<'a> {
         let txid = deployment.bitcoind().pay(&[(anybody, COIN * COINS)]).await?;
         deployment.mine(1).await?;
         let coins = [(OutPoint { txid, vout: 0 }, COIN * COINS)].into();
-        let mut miner = Self { deployment, ours, deposits: 0, coins, mined: Vec::new() };
+        let mut miner = Self { deployment, ours, stride, deposits: 0, coins, mined: Vec::new() };
         miner.spend(1, None, COINS)?;
         miner.mine(0, false).await?;
         Ok(miner)
@@ -53,7 +53,7 @@ impl<'a> Miner<'a> {
     pub async fn mine(&mut self, deposits: u32, is_full: bool) -> Result<()> {
         for _ in 0..deposits {
             self.deposits += 1;
-            let key = self.ours.ckd_pub(SECP256K1, ChildNumber::from(self.deposits * STRIDE - 1))?;
+            let key = self.ours.ckd_pub(SECP256K1, ChildNumber::from(self.deposits * self.stride - 1))?;
             let script_pubkey = ScriptBuf::new_p2wpkh(&key.to_pub().wpubkey_hash());
             self.spend(1, Some(TxOut { value: DEPOSIT, script_pubkey }), 1)?;
         }

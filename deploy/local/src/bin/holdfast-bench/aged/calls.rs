@@ -48,6 +48,7 @@ pub async fn measure(network: &Network<'_>, payee: PublicKey) -> Result<Calls> {
     };
     let route =
         move || v1::FindRouteRequest { node_id: payee.to_string(), amount_msat: 2_000_000, ..Default::default() };
+    let oldest = || v1::ListTransactionsRequest { page_size: 10, oldest_first: true, ..Default::default() };
     let calls: Vec<Call<'_>> = vec![
         call!("GetInfo" get_info),
         call!("GetBalance" get_balance),
@@ -62,6 +63,8 @@ pub async fn measure(network: &Network<'_>, payee: PublicKey) -> Result<Calls> {
         call!("ListAddresses" list_addresses),
         call!("ListUtxos" list_utxos),
         call!("ListTransactions" list_transactions),
+        call!("ListTransactions, the oldest ten" list_transactions oldest()),
+        call!("ListChannels, closed" list_channels v1::ListChannelsRequest { closed: true, ..Default::default() }),
         call!("ListLabels" list_labels),
         call!("DescribeGraph" describe_graph),
         ("the status page", Box::new(move || page().boxed_local())),

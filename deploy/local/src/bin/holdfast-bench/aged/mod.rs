@@ -1,5 +1,6 @@
 //! A node with a year behind it, in several sizes: its takeovers, its cost for a payment, its calls and its memory.
 
+pub mod ages;
 mod background;
 mod blocks;
 mod calls;
@@ -49,7 +50,7 @@ impl Size {
     }
 }
 
-#[derive(Clone, Copy, Debug, ValueEnum)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Step {
     /// Kills of the leader
     Takeovers,
@@ -63,6 +64,8 @@ pub enum Step {
     Readers,
     /// Memory under load
     Memory,
+    /// Two further nodes, of which one is ten times as old
+    Ages,
 }
 
 #[derive(Debug, Serialize)]
@@ -113,7 +116,7 @@ async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
         return Ok(());
     }
     say("deposits");
-    let (mut miner, deposits) = (Miner::new(deployment).await?, size.of(20_000));
+    let (mut miner, deposits) = (Miner::new(deployment, 5).await?, size.of(20_000));
     let recent = (2 * FULL_BLOCKS).min(deposits);
     for first in (0..deposits - recent).step_by(2000) {
         miner.mine((deposits - recent - first).min(2000), false).await?;
@@ -147,6 +150,8 @@ async fn start_and_measure(deployment: &Deployment, size: Size, arguments: &Argu
     for step in &arguments.steps {
         network.at_rest().await?;
         match step {
+            // It has nodes of its own.
+            Step::Ages => {}
             Step::Takeovers => {
                 steps.takeovers = takeover::measure(&network, size.channels(), arguments.kills).await?;
                 report::print_takeover(&steps.takeovers);
