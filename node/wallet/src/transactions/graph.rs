@@ -267,7 +267,7 @@ impl Graph {
             let txid = tx.compute_txid();
             if let Some(anchor) = anchor {
                 update.anchors.insert((anchor, txid));
-                if !self.view.has_block(anchor.block_id.height) {
+                if self.view.block(anchor.block_id.height).is_none() {
                     blocks.blocks.insert(anchor.block_id.height, Some(anchor.block_id.hash));
                 }
             }
@@ -304,6 +304,12 @@ impl Graph {
         self.view.follow(&self.indexed, &blocks, &found, shown);
         self.double_spent.take();
         self.staged.local_chain.merge(blocks);
+        // The record of an old block is gone if it had no transaction of the wallet, although the chain here still has it.
+        for block in found.anchors.iter().map(|(anchor, _)| anchor.block_id) {
+            if self.view.block(block.height) == Some(block.hash) {
+                self.staged.local_chain.blocks.insert(block.height, Some(block.hash));
+            }
+        }
         self.staged.tx_graph.merge(found);
     }
 }

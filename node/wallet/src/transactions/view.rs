@@ -95,8 +95,8 @@ impl View {
         Some(place(txid, self.positions.get(&txid)?)).filter(|place| self.relevant.contains_key(place))
     }
 
-    pub(crate) fn has_block(&self, height: u32) -> bool {
-        self.blocks.0.contains_key(&height)
+    pub(crate) fn block(&self, height: u32) -> Option<BlockHash> {
+        self.blocks.0.get(&height).copied()
     }
 
     /// Forgets settled transactions. Returns the removal of the old blocks that have no others.
