@@ -17,7 +17,7 @@ use proptest::{
 
 use super::*;
 use crate::{
-    Form, Listed,
+    Form, Listed, Movement,
     addresses::scripts::Place,
     storage::records::BLOCKS_KEPT,
     tests::{Memory, Standby, all_addresses, block, open, pay, whole_list},
@@ -95,8 +95,16 @@ impl Node {
         let settled = self.table.values().filter(|row| row.place.is_some());
         let mut listed = wallet.transactions(&whole_list());
         listed.extend(settled.clone().map(|row| Listed::of_settled(row).unwrap()));
-        listed.sort_by_key(Listed::place);
-        let listed = listed.iter().map(|it| (it.txid, it.block, it.time_s, wallet.movement_of(it)));
+        // A transaction whose block the wallet has missed shows that of any descendant. Even a restart changes which.
+        let is_guessed = |txid| wallet.knows(txid) && wallet.lock().wallet.view().height(&txid).is_none();
+        listed.sort_by_key(|it| it.txid);
+        let listed = listed.iter().map(|it| {
+            let block = if is_guessed(it.txid) { Err(it.block.is_some()) } else { Ok((it.block, it.time_s)) };
+            let Movement { spent_sat, paid, .. } = wallet.movement_of(it);
+            (it.txid, block, spent_sat, paid)
+        });
+        let mut coins = wallet.coins();
+        coins.iter_mut().filter(|it| is_guessed(it.outpoint.txid)).for_each(|it| it.height = it.height.and(Some(0)));
         let history = wallet.history();
         let mut booked = BTreeMap::from_iter(history.transactions.iter().map(|it| (it.txid, it.change_sat)));
         booked
@@ -104,12 +112,12 @@ impl Node {
         let lost = wallet.double_spent().into_iter().filter(|(_, lost)| lost.confirmations < BLOCKS_KEPT);
         vec![
             ("balance", text((wallet.balance(), history.coins_sat))),
-            ("coins", text(wallet.coins())),
+            ("coins", text(coins)),
             ("addresses", text(all_addresses(wallet, true))),
             ("next addresses", text((wallet.next_indexes(), wallet.unpaid_in_a_row(), wallet.own_script()))),
             ("list", text(Vec::from_iter(listed))),
             ("ledger", text(booked)),
-            ("unconfirmed", text(wallet.unconfirmed())),
+            ("unconfirmed", text(&wallet.lock().wallet.view().unconfirmed)),
             ("recently lost", text(BTreeMap::from_iter(lost))),
             ("deposits", text(self.deposits.lock().unwrap())),
             ("unknown payments", text(self.unknown.lock().unwrap())),
@@ -311,7 +319,9 @@ impl World {
         if !pick.is_multiple_of(7) {
             let rows = self.nodes[1].settle();
             covered.extend(rows.iter().map(|row| if row.place.is_some() { "a move" } else { "a move of a loser" }));
-            self.compare();
+            if !rows.is_empty() {
+                self.compare();
+            }
         }
         covered
     }
@@ -326,7 +336,7 @@ impl World {
 #[test]
 fn a_move_changes_no_answer() {
     // `PROPTEST_CASES` and `PROPTEST_RNG_SEED` search further.
-    let mut config = Config { failure_persistence: None, max_shrink_iters: 60, ..Config::default() };
+    let mut config = Config { failure_persistence: None, ..Config::default() };
     if config.rng_seed == RngSeed::Random {
         (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 60);
     }

@@ -22,9 +22,10 @@ fn p8_a_settled_withdrawal_is_neither_paid_nor_booked_again() {
     world.mine();
     // Another withdrawal spends its change.
     let script_pubkey = payee().script_pubkey();
-    let change = transaction(&sent).output.iter().position(|output| output.script_pubkey != script_pubkey).unwrap();
+    let change = transaction(&sent).output.into_iter().enumerate().filter(|(_, it)| it.script_pubkey != script_pubkey);
+    let utxos = change.map(|(vout, _)| format!("{txid}:{vout}")).collect();
     world.ours.keys.order(What::Payout(Payout { script_pubkey: script_pubkey.into_bytes(), amount_sat: 70_000 }));
-    let (node, utxos) = (world.ours.node.clone(), vec![format!("{txid}:{change}")]);
+    let node = world.ours.node.clone();
     let next = v1::SendCoinsRequest { amount_sat: Some(70_000), idempotency_key: "next".into(), utxos, ..request() };
     world.witness(async move { node.onchain.send(next).await }).unwrap();
     world.quiesce();
