@@ -9,7 +9,9 @@ use std::{
 use async_trait::async_trait;
 use bitcoin::Txid;
 use holdfast_model::{
-    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, MovedCommitments, NotCached, OfferRow, Opening, Page, PartRow, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
+    Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey,
+    MovedCommitments, NotCached, OfferRow, Opening, Page, PartRow, PaymentChange, PaymentFilter, PaymentRow,
+    PaymentStatus, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 

@@ -5,7 +5,9 @@ use std::collections::HashSet;
 use async_trait::async_trait;
 use bitcoin::Txid;
 use holdfast_model::{
-    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow, Opening, Page, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
+    ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow,
+    Opening, Page, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled, SettledTransaction,
+    TransactionPlace, TransactionRange,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 

@@ -1,7 +1,8 @@
 use std::time::Duration;
 
 use holdfast_model::{
-    Batch, ChannelState, CommitError, Direction, Effect, Folded, ForwardFilter, KvKey, KvWrite, MonitorKey, MonitorWrite, Page, PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
+    Batch, ChannelState, CommitError, Direction, Effect, Folded, ForwardFilter, KvKey, KvWrite, MonitorKey,
+    MonitorWrite, Page, PaymentChange, PaymentFilter, PaymentKind, PaymentStatus, Snapshot, Store,
 };
 use holdfast_store::postgres::{NodeIdentity, PgCertificate, PgConfig, PgReader, PgServer, PgStore, PgTls, StoreError};
 use tokio::time::timeout;
