@@ -146,7 +146,7 @@ impl<'a> Network<'a> {
     }
 
     /// Tells our node the peers' addresses, so that the next leader connects to them.
-    pub async fn introduce(&self) -> Result<()> {
+    async fn introduce(&self) -> Result<()> {
         let (_, mut client) = self.deployment.leader().await?;
         for peer in self.peers() {
             let request = v1::ConnectPeerRequest { node_id: peer.node_id().to_string(), address: peer.address() };

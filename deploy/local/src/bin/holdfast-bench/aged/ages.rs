@@ -1,5 +1,5 @@
 //! Compares a node with one that is ten times as old. Both have one open channel and the same number of coins, so they
-//! should cost the same.
+//! should cost the same. The payments are only rows, and add nothing to the history of that channel.
 
 use std::time::{Duration, Instant};
 
@@ -86,7 +86,7 @@ fn builder() -> Builder {
 }
 
 async fn generate(deployment: &Deployment, deposits: u32) -> Result<()> {
-    let network = Network::set_up(deployment, 1).await?;
+    Network::set_up(deployment, 1).await?;
     let (mut miner, (_, mut client)) = (Miner::new(deployment, 1).await?, deployment.leader().await?);
     say("deposits");
     for first in (0..deposits).step_by(ROUND as usize) {
@@ -106,18 +106,8 @@ async fn generate(deployment: &Deployment, deposits: u32) -> Result<()> {
     };
     deployment.wait_for("the deposits to leave memory", Duration::from_secs(600), have_moved).await?;
     say("payments");
-    let channel = network.wide_channel().await?;
     deployment.replicas()[0].stop()?;
-    history::add_payments(deployment, PAYMENTS_FOR_EACH_DEPOSIT * deposits, &channel).await?;
-    // A real node would have moved the channel's history as it came. This one gets a term to do that now.
-    deployment.replicas()[0].start().await?;
-    network.introduce().await?;
-    network.usable().await?;
-    let has_moved = async || {
-        let bytes: i32 = database.query_one("SELECT max(length(bytes)) FROM holdfast.monitors", &[]).await?.get(0);
-        Ok(Probe::when(bytes < 1_500_000, (), || format!("its monitor has {bytes} bytes")))
-    };
-    deployment.mine_until("the channel's history to leave memory", 10, 1500, has_moved).await
+    history::add_rows(deployment, PAYMENTS_FOR_EACH_DEPOSIT * deposits).await
 }
 
 async fn start_and_measure(deployment: &Deployment, deposits: u32, kills: usize) -> Result<Age> {

@@ -4,8 +4,8 @@ use anyhow::{Context, Result, ensure};
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_local::Deployment;
 
-/// Adds the rows of payments, and their old commitments to the monitor of one channel.
-pub async fn add_payments(deployment: &Deployment, payments: u32, channel: &[u8]) -> Result<()> {
+/// Adds the rows of payments.
+pub async fn add_rows(deployment: &Deployment, payments: u32) -> Result<()> {
     // Without triggers, because the events of old payments are long gone.
     let rows = format!(
         "SET session_replication_role = replica; SET synchronous_commit = off;
@@ -19,7 +19,12 @@ pub async fn add_payments(deployment: &Deployment, payments: u32, channel: &[u8]
     );
     deployment.postgres().administer(&rows).await?;
     deployment.postgres().administer("VACUUM ANALYZE").await?;
+    Ok(())
+}
 
+/// Adds the rows of payments, and their old commitments to the monitor of one channel.
+pub async fn add_payments(deployment: &Deployment, payments: u32, channel: &[u8]) -> Result<()> {
+    add_rows(deployment, payments).await?;
     let client = deployment.postgres().client().await?;
     let young: Vec<u8> =
         client.query_one("SELECT bytes FROM holdfast.monitors WHERE channel_id = $1", &[&channel]).await?.get(0);
