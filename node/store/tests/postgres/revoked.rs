@@ -141,7 +141,7 @@ async fn p7_a_recall_waits_for_postgres() {
     tokio::select! {
         biased;
         early = &mut recall => panic!("it has not waited: {early:?}"),
-        failed = reader.channels() => assert!(failed.is_err()),
+        failed = reader.peers() => assert!(failed.is_err()),
     }
     assert!(poll!(&mut recall).is_pending());
     let (recalled, ()) = tokio::join!(recall, server.launch());
