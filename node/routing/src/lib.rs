@@ -11,6 +11,7 @@
 //! so the next attempt sends less through it, and the rest another way.
 
 pub mod failure;
+mod identity;
 mod lesson;
 mod map;
 mod memory;
@@ -24,6 +25,7 @@ mod stored;
 mod view;
 
 pub use self::{
+    identity::part_identity,
     map::Map,
     memory::Memory,
     obstacle::Obstacle,

@@ -15,6 +15,7 @@ use zeroize::Zeroizing;
 use crate::{
     DEFAULT_MAX_PARTS, FastMap, MAX_CLTV_DELTA, Obstacle,
     failure::{self, Failure},
+    identity::part_identity,
     lesson::Lesson,
     map::{Link, Map, tag},
     memory::{Excerpt, Memory, Moment},
@@ -324,8 +325,9 @@ impl Pathfinder {
                 wanted = wanted.min((expires_s.saturating_sub(query.now_s) / 1200).try_into().unwrap_or(u32::MAX));
             }
             let mut choices = (0..=wanted).rev().chain(wanted..=room).map(|blocks| delayed(&path, blocks));
-            // The ledger tells the parts of a payment apart by their paths.
-            let path = choices.find(|path| payment.parts().chain(&paths).all(|other| other != path));
+            // The ledger would book two parts with one identity as one.
+            let taken: Vec<_> = payment.parts().chain(&paths).map(part_identity).collect();
+            let path = choices.find(|path| !taken.contains(&part_identity(path)));
             paths.push(path.ok_or(Obstacle::ExpiryLimit { blocks: search.max_blocks.saturating_add(40) })?);
         }
         Ok((Route { paths, route_params: Some(query.params.clone()) }, chance))

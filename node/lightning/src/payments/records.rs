@@ -17,6 +17,7 @@ use holdfast_proto::{
 use holdfast_routing::{
     Obstacle,
     failure::{self, Failure},
+    part_identity,
 };
 use lightning::{
     events::{ClaimedHTLC, PathFailure, PaymentFailureReason, PaymentPurpose},
@@ -136,18 +137,12 @@ pub fn inbound_parts(hash: PaymentHash, payment_id: Option<PaymentId>, htlcs: &[
 }
 
 /// The name of an outbound HTLC that succeeded. LDK reports it again after a restart if its channel has closed, so the name
-/// depends only on the content. Two HTLCs of one payment never have the same route and amount: the router merges them.
+/// depends only on the content. The sender gives no two HTLCs of one payment the same [identity](part_identity).
 pub fn succeeded_part_id(payment_id: [u8; 32], path: &Path) -> [u8; 32] {
     let mut engine = sha256::Hash::engine();
     engine.input(b"a part of a payment that succeeded");
     engine.input(&payment_id);
-    for hop in &path.hops {
-        engine.input(&hop.pubkey.serialize());
-        engine.input(&hop.short_channel_id.to_be_bytes());
-        engine.input(&hop.fee_msat.to_be_bytes());
-        engine.input(&hop.cltv_expiry_delta.to_be_bytes());
-    }
-    engine.input(&path.final_value_msat().to_be_bytes());
+    engine.input(&part_identity(path));
     sha256::Hash::from_engine(engine).to_byte_array()
 }
 
@@ -429,7 +424,12 @@ pub fn offer_message(row: OfferRow) -> v1::Offer {
 mod tests {
     use std::collections::BTreeSet;
 
-    use lightning::ln::types::ChannelId;
+    use bitcoin::secp256k1::PublicKey;
+    use lightning::{
+        ln::types::ChannelId,
+        routing::router::RouteHop,
+        types::features::{ChannelFeatures, NodeFeatures},
+    };
 
     use super::*;
 
@@ -483,6 +483,22 @@ mod tests {
         assert_eq!((invoice.state(), invoice.received_msat), (v1::InvoiceState::Paid, Some(5000)));
         assert_eq!((invoice.payment_hash.as_str(), invoice.sequence), (hex::encode(HASH.0).as_str(), 7));
         assert!(invoice_message(PaymentRow { invoice: Some("lnbc1".into()), ..row }, &Default::default()).is_err());
+    }
+
+    /// After an upgrade, LDK may repeat an event that the release before has booked.
+    #[test]
+    fn a_sent_part_has_the_name_that_version_0_7_gave_it() {
+        let hop = RouteHop {
+            pubkey: PublicKey::from_slice(&[2; 33]).unwrap(),
+            node_features: NodeFeatures::empty(),
+            short_channel_id: 7,
+            channel_features: ChannelFeatures::empty(),
+            fee_msat: 5000,
+            cltv_expiry_delta: 80,
+            maybe_announced_channel: true,
+        };
+        let name = succeeded_part_id(HASH.0, &Path { hops: vec![hop], blinded_tail: None });
+        assert_eq!(hex::encode(name), "928e966f1a0cc1afeae8e406fd5c59d9a72c385427de53bb875f2d96281d8ef8");
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! One fault at a time, between us, a hub and a payee.
 
-use holdfast_routing::{Obstacle, Report, Step, Time, Wishes, failure};
+use holdfast_routing::{Memory, Obstacle, Pathfinder, Query, Report, Step, Time, Wishes, failure, part_identity};
 use lightning::{
     blinded_path::{
         BlindedHop,
@@ -344,6 +344,42 @@ fn a_blinded_path_gets_its_fee_and_the_expiry_that_it_demands_within_our_limit()
         Some((path.hops[1].fee_msat, path.hops[1].cltv_expiry_delta, path.blinded_tail?.excess_final_cltv_expiry_delta))
     };
     assert_eq!([last_hop(1, 144), last_hop(2, 144), last_hop(1, 151)], [Some((0, 150, 150)), Some((7, 150, 6)), None]);
+}
+
+/// An invoice that expires soon leaves no room for the random delay, which makes most other parts differ.
+#[test]
+fn the_ledger_can_tell_equal_parts_apart_that_differ_only_in_their_blinded_paths() {
+    let mut network = Network::default();
+    network.open(US, HUB, 1_000_000);
+    let (graph, channels, first) = (network.graph(), network.our_channels(), network.nodes[HUB].id);
+    let mut pathfinder = Pathfinder::new(Memory::default(), Default::default());
+    let [one, other] = [US, HUB].map(|node| {
+        let hops = vec![BlindedHop { blinded_node_id: first, encrypted_payload: vec![] }; 2];
+        let info = BlindedPayInfo {
+            fee_base_msat: 0,
+            fee_proportional_millionths: 0,
+            cltv_expiry_delta: 144,
+            htlc_minimum_msat: 0,
+            htlc_maximum_msat: 100_000_000,
+            features: BlindedHopFeatures::empty(),
+        };
+        let blinded = BlindedPaymentPath::from_blinded_path_and_payinfo(first, network.nodes[node].id, hops, info);
+        let params = PaymentParameters::blinded(vec![blinded]).with_expiry_time(7200);
+        let query = Query {
+            graph: &graph.read_only(),
+            payer: network.nodes[US].id,
+            params: &RouteParameters::from_payment_params_and_value(params, 75_000_000),
+            channels: &channels.iter().collect::<Vec<_>>(),
+            hindrance: None,
+            now_s: 0,
+        };
+        let path = pathfinder.route(ID, &query, 0).unwrap().paths.remove(0);
+        pathfinder.sent(ID, HASH, path.clone(), None, 0);
+        path
+    });
+    // The first part has the longest delay that the invoice allows.
+    assert_eq!([&one, &other].map(|path| path.hops[0].cltv_expiry_delta), [144 + 6, 144 + 5]);
+    assert_ne!(part_identity(&one), part_identity(&other));
 }
 
 #[test]

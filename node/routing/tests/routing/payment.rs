@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_routing::{Obstacle, Step, Time};
+use holdfast_routing::{Obstacle, Step, Time, part_identity};
 use lightning::{
     routing::router::{Path, RouteParameters},
     types::payment::PaymentHash,
@@ -97,7 +97,10 @@ pub fn pay(network: &mut Network, payer: &mut Payer, invoice: &RouteParameters) 
                 let (key, now_s) = (secret(usize::MAX - outcome.attempts), payer.clock_s);
                 if let Some(pathfinder) = payer.pathfinder() {
                     let others: Vec<_> = htlcs.iter().filter(|other| other.hash == HASH).collect();
-                    assert!(others.iter().all(|other| other.path != path), "two parts are equal");
+                    assert!(
+                        others.iter().all(|other| part_identity(&other.path) != part_identity(&path)),
+                        "two parts are equal"
+                    );
                     assert!(others.len() < invoice.payment_params.max_path_count.into(), "too many parts");
                     pathfinder.sent(ID, hash, path.clone(), Some(key.secret_bytes().into()), now_s);
                 }

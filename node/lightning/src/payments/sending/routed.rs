@@ -11,7 +11,7 @@ use holdfast_proto::{
     node::{Word, v1::FailureReason},
     signer::v1::{Payment, PaymentNote, approve_request::What},
 };
-use holdfast_routing::MAX_CLTV_DELTA;
+use holdfast_routing::{MAX_CLTV_DELTA, part_identity};
 use lightning::{
     ln::channelmanager::PaymentId,
     routing::router::{Path, PaymentParameters, RouteParameters},
@@ -195,7 +195,7 @@ impl Sending {
             path.hops[last].short_channel_id = alias;
         }
         // The ledger tells the parts of a payment apart by their paths.
-        while record.parts.iter().any(|part| part.path == path) {
+        while record.parts.iter().any(|part| part_identity(&part.path) == part_identity(&path)) {
             path.hops[last].cltv_expiry_delta += 1;
         }
         let (id, route) = (PaymentId(share.transfer.hash), parameters(&path));
