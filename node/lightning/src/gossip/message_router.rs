@@ -18,7 +18,7 @@ use holdfast_signer_client::RemoteKeys;
 use lightning::{
     blinded_path::{
         IntroductionNode,
-        message::{BlindedMessagePath, MessageContext, MessageForwardNode},
+        message::{BlindedMessagePath, MessageContext, MessageForwardNode, OffersContext},
     },
     ln::channel_state::ChannelDetails,
     onion_message::messenger::{DefaultMessageRouter, Destination, MessageRouter, OnionMessagePath},
@@ -30,6 +30,7 @@ use super::{
     log_pause::LogPause,
     message_turns::next_turn,
     message_ways::{NoWay, Search},
+    open_requests::OpenRequests,
 };
 use crate::ldk::{Graph, Logger, Router};
 
@@ -42,6 +43,7 @@ pub struct ReachableRouter {
     /// Knows the nodes that no path may name.
     payments: Arc<Router>,
     no_way_log: LogPause,
+    pub requests: OpenRequests,
 }
 
 /// What LDK does not tell a router.
@@ -57,7 +59,7 @@ struct OurChannels {
 
 impl OurChannels {
     /// Names the path's first node by its id, if it is named by one of our channels. LDK looks only in the graph, which may
-    /// lack a new channel after a takeover, just when LDK repeats each request for an invoice for the only time.
+    /// lack a new channel after a takeover, just when LDK repeats each request for an invoice.
     fn resolve(&self, us: &PublicKey, path: BlindedMessagePath) -> BlindedMessagePath {
         let IntroductionNode::DirectedShortChannelId(end, scid) = path.introduction_node() else { return path };
         match self.peers.get(scid) {
@@ -101,7 +103,15 @@ fn beginning_at(first: PublicKey, path: &BlindedMessagePath) -> BlindedMessagePa
 impl ReachableRouter {
     pub fn new(graph: Arc<Graph>, keys: Arc<RemoteKeys>, payments: Arc<Router>) -> Self {
         let ldk = DefaultMessageRouter::new(graph.clone(), keys.clone());
-        Self { ldk, graph, keys, payments, channels: Mutex::default(), no_way_log: LogPause::default() }
+        Self {
+            ldk,
+            graph,
+            keys,
+            payments,
+            channels: Mutex::default(),
+            no_way_log: LogPause::default(),
+            requests: OpenRequests::default(),
+        }
     }
 
     pub fn learn_channels(&self, channels: &[ChannelDetails]) {
@@ -217,11 +227,14 @@ impl MessageRouter for ReachableRouter {
         });
         // LND looks a next hop's channel up in its graph, which need not have a private channel's alias.
         let peers = peers.into_iter().map(|peer| MessageForwardNode { short_channel_id: None, ..peer }).collect();
-        let others = self.ldk.create_blinded_paths(us, key, context, peers, secp).unwrap_or_default();
+        let others = self.ldk.create_blinded_paths(us, key, context.clone(), peers, secp).unwrap_or_default();
         let mut others: Vec<_> = others.into_iter().map(|path| self.by_node_id(path)).collect();
         let taken = through_peer.as_ref().map(BlindedMessagePath::introduction_node);
         others.retain(|path| Some(path.introduction_node()) != taken);
         let paths: Vec<_> = through_peer.into_iter().chain(others).collect();
+        if let MessageContext::Offers(OffersContext::OutboundPayment { payment_id, .. }) = context {
+            self.requests.expect(payment_id, paths.clone());
+        }
         if paths.is_empty() { Err(()) } else { Ok(paths) }
     }
 }

@@ -5,7 +5,7 @@
 
 use std::{
     cell::RefCell,
-    collections::{HashSet, VecDeque},
+    collections::{HashMap, VecDeque},
     sync::{Mutex, PoisonError},
 };
 
@@ -60,17 +60,24 @@ impl<H: OffersMessageHandler> OffersMessageHandler for Turns<H> {
     fn release_pending_messages(&self) -> Vec<(OffersMessage, MessageSendInstructions)> {
         let pending = self.handler.release_pending_messages();
         // LDK releases a copy of a request for each pair of a path and a reply path. Together they are one attempt.
-        let mut repeated: HashSet<_> = pending.iter().filter_map(|(message, _)| signature(message)).collect();
-        repeated.retain(|request| self.sent.count(*request) > 0);
-        let (mut turns, mut messages) = (VecDeque::new(), Vec::new());
+        // For each request, this has its number of earlier attempts, and how many copies this one has so far.
+        let mut attempts = HashMap::new();
+        let mut copies = Vec::new();
         for message in pending {
-            // LDK repeats a request only once, so the repeat takes both other ways.
-            let is_repeat = signature(&message.0).is_some_and(|request| repeated.contains(&request));
-            for turn in if is_repeat { 1..3 } else { 0..1 } {
-                turns.push_back(turn);
-                messages.push(message.clone());
+            let Some(request) = signature(&message.0) else {
+                copies.push((0, 0, message));
+                continue;
+            };
+            let (earlier, rank) = attempts.entry(request).or_insert_with(|| (self.sent.count(request), 0));
+            // A repeat takes the next two ways.
+            for turn in (2 * *earlier).saturating_sub(1)..=2 * *earlier {
+                copies.push((*rank, turn, message.clone()));
+                *rank += 1;
             }
         }
+        // A full buffer or a rate limit drops the last messages, so no request's spare copies go before another request.
+        copies.sort_by_key(|(rank, ..)| *rank);
+        let (turns, messages) = copies.into_iter().map(|(_, turn, message)| (turn, message)).unzip();
         TURNS.set(turns);
         messages
     }

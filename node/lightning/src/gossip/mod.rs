@@ -13,6 +13,7 @@ mod log_pause;
 pub mod message_router;
 pub mod message_turns;
 mod message_ways;
+pub mod open_requests;
 mod payment_paths;
 pub mod payment_router;
 pub mod rapid_sync;

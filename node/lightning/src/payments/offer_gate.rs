@@ -117,7 +117,7 @@ impl OffersMessageHandler for OfferGate {
     }
 
     fn release_pending_messages(&self) -> Vec<(OffersMessage, MessageSendInstructions)> {
-        let messages = self.manager.release_pending_messages();
+        let messages = self.router.requests.with_repeats(self.manager.release_pending_messages());
         if !messages.is_empty() {
             self.before_sending();
         }

@@ -68,8 +68,8 @@ impl Handlers {
     }
 
     fn pass_on(&self, peer: PublicKey, message: ChannelMessage) {
-        // At this call, LDK repeats each open request for an invoice, for the only time, and the repeat is dialled. Only a
-        // new connection suggests that a request was lost. Otherwise, a timer makes the call.
+        // At this call, LDK repeats each open request for an invoice, once, and the repeat is dialled. Only a new connection
+        // suggests that a request was lost. Otherwise, a timer makes the call.
         if matches!(message, ChannelMessage::ChannelReestablish(_)) {
             self.gate.message_received();
         }

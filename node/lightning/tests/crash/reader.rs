@@ -84,7 +84,7 @@ impl Invoices {
             fee_msat: None,
             preimage: None,
             failure: None,
-            obstacle: None,
+            obstacle: change.obstacle.clone(),
             invoice: change.invoice.clone(),
             offer: None,
             label: None,

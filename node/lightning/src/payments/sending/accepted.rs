@@ -49,6 +49,8 @@ const WITHOUT_REQUEST: &str = "put-off-payments";
 const KEYLESS_FAILURE: (&str, &str) = ("signer", "keyless-failure");
 /// How long a payee has for its invoice if an outage has used up the payment's time.
 const LEAST_WAIT: Duration = Duration::from_secs(1);
+const NO_INVOICE: &str = "the payee sent no invoice in time: it may be offline, or a node on the way has dropped onion \
+                          messages. Pay again with fewer offers at once, or ask for a BOLT 11 invoice";
 
 /// All that a leader needs to bring a payment to its end.
 #[derive(Clone, Serialize, Deserialize)]
@@ -447,6 +449,9 @@ impl Accepted {
                 self.kv.stage(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, entry.record.attempt.to_be_bytes().to_vec());
             }
             obstacle = obstacle.or(entry.record.refusal);
+            if reason == FailureReason::NoInvoice && matches!(entry.record.job, Job::RequestInvoice { .. }) {
+                obstacle.get_or_insert_with(|| serde_json::Value::from(NO_INVOICE).to_string());
+            }
         }
         // The store keeps the kind with which the payment began.
         let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);

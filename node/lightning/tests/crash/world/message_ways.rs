@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, Mutex},
-    time::Instant,
+    time::{Duration, Instant},
 };
 
 use bitcoin::{
@@ -15,7 +15,16 @@ use holdfast_lightning::{
     gossip::{message_router::ReachableRouter, message_turns::Turns},
     ldk::Graph,
     logger::TracingLogger,
+    payments::{
+        records::payment_message,
+        sending::{
+            accepted::{Entry, Record, Stage},
+            budget::Budget,
+            job::Job,
+        },
+    },
 };
+use holdfast_proto::node::v1::FailureReason;
 use lightning::{
     blinded_path::{
         IntroductionNode,
@@ -98,7 +107,8 @@ fn our_repeated_request_takes_a_detour_and_is_dialled() {
         turns.release_pending_messages().iter().map(|_| net.way().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!(ways(&[1, 1]), [[1], [1]], "the copies for two reply paths are no repeat");
-    assert_eq!(ways(&[1, 2]), [vec![2, 4], DIRECT, vec![1]]);
+    assert_eq!(ways(&[1, 2]), [vec![2, 4], vec![1], DIRECT], "each request goes before any spare copy");
+    assert_eq!(ways(&[1]), [vec![1], vec![2, 4]], "a further repeat returns to the first way");
 }
 
 #[test]
@@ -119,7 +129,7 @@ fn a_request_leaves_through_a_channel_that_has_just_opened() {
     assert!(world.ours.chain.events.onion_messenger.next_onion_message_for_peer(peer).is_some());
 }
 
-/// The repeat is dialled, and is the only one. A busy node gets messages about its channels all the time.
+/// The repeat is dialled. A busy node gets messages about its channels all the time.
 #[test]
 fn traffic_on_a_channel_does_not_repeat_a_request() {
     let (world, peer) = asking_for_an_invoice();
@@ -132,6 +142,40 @@ fn traffic_on_a_channel_does_not_repeat_a_request() {
     // The node's timer makes this call.
     world.ours.manager.message_received();
     assert!(sent() > 0);
+}
+
+#[test]
+fn a_request_is_repeated_once_at_each_tick_until_its_payment_ends() {
+    let (world, peer) = asking_for_an_invoice();
+    let (manager, messenger) = (&world.ours.manager, &world.ours.chain.events.onion_messenger);
+    let sent = || std::iter::from_fn(|| messenger.next_onion_message_for_peer(peer)).count();
+    // The node's timer makes these calls.
+    let tick = || {
+        manager.message_received();
+        world.ours.node.payments.offers.message_router.requests.tick(manager);
+        sent()
+    };
+    assert!(sent() > 0);
+    let of_ldk = tick();
+    assert!(of_ldk > 0);
+    assert_eq!([tick(), tick(), sent()], [of_ldk, of_ldk, 0]);
+    manager.abandon_payment(PaymentId([1; 32]));
+    assert_eq!(tick(), 0);
+}
+
+#[test]
+fn a_payment_without_an_invoice_fails_with_advice() {
+    let mut world = World::with_payee();
+    let (id, accepted) = (super::retries::hash().0, world.ours.node.payments.sending.accepted.clone());
+    let job = Job::RequestInvoice { offer: String::new(), payer_note: None };
+    let record = Record::new(job, Stage::Begun, 1000, Budget { max_fee_msat: 0, timeout: Duration::ZERO });
+    world.ours.queue.with_state(|locked| {
+        accepted.put(locked, id, Entry::new(record));
+        accepted.fail(locked, id, None, FailureReason::NoInvoice);
+    });
+    world.commit_all();
+    let advice = payment_message(world.store.invoices.sent(id).unwrap()).advice;
+    assert!(advice.starts_with("the payee sent no invoice in time"), "{advice}");
 }
 
 #[test]
