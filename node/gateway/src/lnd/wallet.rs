@@ -324,7 +324,7 @@ fn place(listed: &v1::Transaction) -> (String, String) {
     (listed.txid.clone(), listed.block_hash.clone())
 }
 
-async fn read(call: &Call, from_height: i32) -> Result<Vec<v1::Transaction>, Status> {
+pub(super) async fn read(call: &Call, from_height: i32) -> Result<Vec<v1::Transaction>, Status> {
     let request =
         v1::ListTransactionsRequest { from_height: from_height.max(0), include_mempool: true, ..Default::default() };
     ask_all!(call, list_transactions, transactions, request).await

@@ -9,7 +9,11 @@ use tonic::Status;
 use super::{
     convert::{bytes, fee_rate, hash, outpoint, outpoint_text, txid_text, unsigned},
     errors::refuse,
-    proto::walletrpc::{self, AddressType},
+    proto::{
+        lnrpc,
+        walletrpc::{self, AddressType},
+    },
+    wallet,
 };
 use crate::{
     gateway::{Call, new_key},
@@ -43,11 +47,13 @@ pub async fn bump(call: Call, request: walletrpc::BumpFeeRequest) -> Result<wall
     } = request;
     refuse(&[("budget", budget != 0), ("deadline_delta", deadline_delta != 0)])?;
     call.must_be_unlimited("raise the fee of a transaction")?;
-    let output = outpoint_text(&output.ok_or_else(|| Status::invalid_argument("outpoint is missing"))?);
+    let output = outpoint(&outpoint_text(&output.ok_or_else(|| Status::invalid_argument("outpoint is missing"))?));
+    // No block has this height, so the list has only the unconfirmed transactions.
+    must_have_output(&wallet::read(&call, i32::MAX).await?, &output)?;
     let has_rate = sat_per_vbyte != 0 || sat_per_byte != 0;
     let target = if has_rate || target_conf != 0 { count(target_conf) } else { BUMP_BLOCKS };
     let mut request = v1::BumpTransactionRequest {
-        txid: outpoint(&output).txid_str,
+        txid: output.txid_str,
         fee_rate_sat_per_vb: fee_rate(&call, sat_per_vbyte, sat_per_byte.into(), target).await?.unwrap_or_default(),
         idempotency_key: new_key()?,
         ..Default::default()
@@ -59,6 +65,17 @@ pub async fn bump(call: Call, request: walletrpc::BumpFeeRequest) -> Result<wall
     let bumped = ask!(call, bump_transaction, request).await?;
     let how = if bumped.replacement { "replaced by" } else { "added the child" };
     Ok(walletrpc::BumpFeeResponse { status: format!("{how} {}", bumped.txid) })
+}
+
+/// Refuses an index beyond the outputs of a listed transaction. The leader judges a transaction that is not listed.
+fn must_have_output(listed: &[v1::Transaction], output: &lnrpc::OutPoint) -> Result<(), Status> {
+    let (index, found) = (output.output_index, listed.iter().find(|it| it.txid.eq_ignore_ascii_case(&output.txid_str)));
+    match found.map(|transaction| transaction.outputs.len()) {
+        Some(outputs) if index as usize >= outputs => Err(Status::invalid_argument(format!(
+            "invalid output index {index} for transaction with {outputs} outputs"
+        ))),
+        _ => Ok(()),
+    }
 }
 
 pub async fn label(
@@ -158,4 +175,19 @@ fn account(kind: AddressType, descriptor: &str, [external, internal]: [i32; 2]) 
         internal_key_count: unsigned(internal),
         watch_only: false,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_bump_must_name_an_output_that_its_transaction_has() {
+        let outputs = vec![v1::TransactionOutput::default(); 2];
+        let listed = [v1::Transaction { txid: "ab".repeat(32), outputs, ..Default::default() }];
+        let check =
+            |byte: &str, index: u32| must_have_output(&listed, &outpoint(&format!("{}:{index}", byte.repeat(32))));
+        assert!(check("ab", 1).is_ok() && check("cd", 77).is_ok() && check("AB", 2).is_err());
+        assert_eq!(check("ab", 77).unwrap_err().message(), "invalid output index 77 for transaction with 2 outputs");
+    }
 }
