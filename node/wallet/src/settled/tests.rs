@@ -400,6 +400,50 @@ fn ten_times_the_settled_transactions_leave_the_same_records() {
     assert_eq!((many, many_bytes), (few, few_bytes + 2));
 }
 
+/// After a restore, the wallet may not yet watch an address that the lost commits have given out and spent from.
+#[test]
+fn a_rescan_books_a_spent_coin_of_a_settled_deposit_whose_address_was_unknown() {
+    let mut world = World::new();
+    world.step(0, 1);
+    let deposit = world.far.unwrap();
+    let change = world.both(|node| node.wallet.own_script());
+    world.send(&[0, 1].map(|vout| OutPoint::new(deposit, vout)), vec![change]);
+    must_be_exact_after_a_rescan(world);
+}
+
+/// The same with the other side in memory: the deposit stays for its first coin, and the spender of its second settles.
+#[test]
+fn a_rescan_books_a_settled_spender_of_a_coin_whose_address_was_unknown() {
+    let mut world = World::new();
+    world.step(0, 1);
+    let deposit = world.far.unwrap();
+    let change = world.both(|node| node.wallet.own_script());
+    let spender = world.send(&[OutPoint::new(deposit, 1)], vec![change]).compute_txid();
+    world.send(&[OutPoint::new(spender, 0)], Vec::new());
+    must_be_exact_after_a_rescan(world);
+}
+
+/// Moves what is settled, and gives out addresses up to [`FAR`]. After a restart and a rescan, the bookings must add up to the coins.
+fn must_be_exact_after_a_rescan(mut world: World) {
+    [1, 3000].into_iter().for_each(|height| world.mine(height, 0, false));
+    world.nodes[1].settle();
+    for node in &mut world.nodes {
+        node.wallet.skip_to([FAR + 1, 0]);
+        node.standby = Standby::default();
+        node.take_over();
+    }
+    for index in 0..world.chain.len() {
+        world.rescan(index);
+    }
+    for (node, name) in world.nodes.iter().zip(["the plain wallet", "the wallet that moves"]) {
+        let history = node.wallet.history();
+        let in_memory: i64 = history.transactions.iter().map(|mined| mined.change_sat).sum();
+        let notes = node.table.values().filter_map(|row| row.booked.clone());
+        let settled: i64 = notes.map(|note| i64::from_be_bytes(note.try_into().unwrap())).sum();
+        assert_eq!(in_memory + settled, history.coins_sat.cast_signed(), "{name}");
+    }
+}
+
 #[test]
 fn p8_a_damaged_row_is_an_error_that_changes_nothing() {
     let mut world = World::new();
