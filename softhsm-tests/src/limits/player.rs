@@ -15,6 +15,7 @@ use holdfast_proto::node::{
 };
 use ldk_node::lightning_invoice::Bolt11Invoice;
 use tokio::task::block_in_place;
+use tonic::Code;
 
 use super::{
     Partner, View,
@@ -373,8 +374,10 @@ impl Player<'_> {
         }
         let request = v1::CloseChannelRequest { channel_id: channel.channel_id.clone(), ..Default::default() };
         match self.scene.leader().await?.1.close_channel(request).await {
-            // LDK begins no close while one of our HTLCs is unsigned.
-            Err(status) if status.code() == tonic::Code::Unavailable => self.tell(status.message()),
+            // The node begins no close while one of its HTLCs is unsigned, or if its balance cannot pay the floor.
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::InvalidArgument) => {
+                self.tell(status.message())
+            }
             answer => drop(answer?),
         }
         Ok(())

@@ -73,15 +73,25 @@ impl Channels {
         };
         // If the peer pays, LDK would force-close when it offers less.
         let feerate = feerate.filter(|_| channel.is_outbound);
+        // LDK shows our balance only as far as it exceeds the reserve.
+        let reserve_sat = channel.unspendable_punishment_reserve.filter(|_| channel.outbound_capacity_msat > 0);
+        let balance_sat = channel.outbound_capacity_msat / 1000 + reserve_sat.unwrap_or(0);
         if let Some(sat_per_kw) = feerate {
-            // LDK shows our balance only as far as it exceeds the reserve.
-            let reserve_sat = channel.unspendable_punishment_reserve.filter(|_| channel.outbound_capacity_msat > 0);
-            must_afford(sat_per_kw, channel.outbound_capacity_msat / 1000 + reserve_sat.unwrap_or(0))?;
+            must_afford(sat_per_kw, balance_sat, "fee_rate_sat_per_vb", "lower it, or leave it out")?;
             self.calls.show_optional_order(&request.order).await?;
         }
         // We accept any fee that the peer pays. If we pay, the close should at least enter the mempool.
         let least = Some(self.fees.floor()).filter(|floor| channel.is_outbound && *floor > FEERATE_FLOOR_SATS_PER_KW);
-        let feerate = feerate.max(least.filter(|_| !wanted.force));
+        let least = least.filter(|_| !wanted.force);
+        if let Some(sat_per_kw) = least {
+            must_afford(
+                sat_per_kw,
+                balance_sat,
+                "channel_id",
+                "mempools take no lower rate now, so wait for lower fees",
+            )?;
+        }
+        let feerate = feerate.max(least);
         let script = match &wanted.address {
             Some(address) => Some(self.destination(address)?),
             None => None,
@@ -220,7 +230,7 @@ impl CloseRequest {
 }
 
 /// LDK force-closes if the fee of a cooperative close exceeds the funder's balance.
-fn must_afford(sat_per_kw: u32, balance_sat: u64) -> Result<(), Error> {
+fn must_afford(sat_per_kw: u32, balance_sat: u64, field: &str, remedy: &str) -> Result<(), Error> {
     /// With two outputs to Taproot addresses.
     const WEIGHT: u64 = 772;
     /// LDK lets the peer raise the fee by this much.
@@ -229,8 +239,7 @@ fn must_afford(sat_per_kw: u32, balance_sat: u64) -> Result<(), Error> {
     if fee_sat <= balance_sat {
         return Ok(());
     }
-    let why = format!("may cost {fee_sat}sat, more than our balance in the channel: lower it, or leave it out");
-    Err(Error::misuse("fee_rate_sat_per_vb", why))
+    Err(Error::misuse(field, format!("may cost {fee_sat}sat, more than our balance in the channel: {remedy}")))
 }
 
 /// Whether LDK refuses only for now: a payment waits for its commit or its signature, or the peer is reconnecting.
@@ -286,7 +295,7 @@ mod tests {
 
     #[test]
     fn the_funder_must_afford_the_fee_rate() {
-        let affords = |sat_per_vb: u32| must_afford(sat_per_vb * 250, 19_340).is_ok();
+        let affords = |sat_per_vb: u32| must_afford(sat_per_vb * 250, 19_340, "", "").is_ok();
         assert_eq!([95, 96, 900].map(affords), [true, false, false]);
     }
 

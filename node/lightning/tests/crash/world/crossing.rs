@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_chain::FeeReports;
 use holdfast_lightning::{
     channels::{
         close_limits::CloseLimits,
@@ -133,6 +134,24 @@ fn a_small_channel_can_still_send_in_a_spike() {
         ..channel
     };
     assert_eq!(sendable_msat(&small, &CloseLimits::default()), 51_640_000);
+}
+
+/// LDK would force-close the channel as soon as it has to name the fee.
+#[test]
+fn a_drained_channel_begins_no_close_that_it_cannot_pay_for() {
+    let (mut world, channel) = World::with_one_channel();
+    let most_msat = world.largest_quote(&channel);
+    world.keysend_through(&channel, most_msat);
+    world.quiesce();
+    assert_eq!(world.status(), Some(Succeeded));
+
+    world.around.fees.update(&FeeReports { floor: vec![900 * 250], ..FeeReports::default() });
+    let node = world.ours.node.clone();
+    let request = v1::CloseChannelRequest { channel_id: channel.channel_id.to_string(), ..Default::default() };
+    let refusal = world.call(async move { node.channels.close(request).await }).unwrap_err();
+    assert!(refusal.to_string().contains("wait for lower fees"), "{refusal}");
+    world.quiesce();
+    assert!(world.channel(&channel).is_usable);
 }
 
 impl World {
