@@ -66,7 +66,7 @@ impl Wallet {
     pub fn sent(&self, txid: Txid) -> Option<(Transaction, Amount)> {
         let inner = self.lock();
         let tx = inner.wallet.tx_graph().get_tx(txid)?;
-        let fee = inner.wallet.tx_graph().calculate_fee(&tx).ok()?;
+        let fee = inner.wallet.fee(&tx)?;
         Some((tx.as_ref().clone(), fee))
     }
 

@@ -34,6 +34,9 @@ pub(crate) struct Scripts {
     watched: SpkTxOutIndex<Place>,
     /// The addresses that settled transactions have paid to. `watched` lacks their outputs.
     settled: BTreeMap<Place, Received>,
+    /// The outputs that a settled transaction has made or spent while the other side is still in memory, each with its
+    /// address if that is the wallet's. A consolidation has hundreds, and BDK would need six times the memory for them.
+    spent: BTreeMap<OutPoint, (Option<Place>, TxOut)>,
     /// While this is set, new transactions are not searched for the wallet's outputs.
     pub is_paused: bool,
     staged: keychain_txout::ChangeSet,
@@ -50,8 +53,8 @@ impl Scripts {
     /// Takes the scripts that were derived `before`, if it has the same keys.
     pub(crate) fn new(branches: [Branch; 2], stored: &keychain_txout::ChangeSet, before: Option<&Self>) -> Self {
         let next = branches.each_ref().map(|branch| stored.last_revealed.get(&branch.id).map_or(0, |last| last + 1));
-        let (receive, watched, settled, staged) = Default::default();
-        let mut this = Self { branches, next, receive, watched, settled, is_paused: false, staged };
+        let (receive, watched, settled, spent, staged) = Default::default();
+        let mut this = Self { branches, next, receive, watched, settled, spent, is_paused: false, staged };
         for (keychain, next) in KEYCHAINS.into_iter().zip(next) {
             let mut derived = 0;
             if let Some(before) = before.filter(|before| before.branch(keychain).id == this.branch(keychain).id) {
@@ -79,7 +82,11 @@ impl Scripts {
                 watched.mark_used(place);
             }
         }
-        for (place, outpoint, output) in self.watched.txouts().filter(|(_, outpoint, _)| keep(*outpoint)) {
+        // An address must stay used, even if the wallet began to watch it only after its payment had settled.
+        let is_only_proof =
+            |place: &Place, coin: OutPoint| self.spent.contains_key(&coin) && !self.settled.contains_key(place);
+        let kept = self.watched.txouts().filter(|(place, coin, _)| keep(*coin) || is_only_proof(place, *coin));
+        for (place, outpoint, output) in kept {
             watched.insert_spk(*place, output.script_pubkey.clone());
             watched.scan_txout(outpoint, output);
         }
@@ -88,6 +95,7 @@ impl Scripts {
             receive: mem::take(&mut self.receive),
             watched,
             settled: mem::take(&mut self.settled),
+            spent: mem::take(&mut self.spent),
             staged: mem::take(&mut self.staged),
             ..*self
         }
@@ -101,6 +109,37 @@ impl Scripts {
     pub(crate) fn settled_mut(&mut self, place: Place) -> &mut Received {
         self.watched.mark_used(&place);
         self.settled.entry(place).or_default()
+    }
+
+    /// Returns an output if exactly one of its maker and its spender is settled.
+    pub(crate) fn spent(&self, coin: OutPoint) -> Option<&TxOut> {
+        self.spent.get(&coin).map(|(_, output)| output)
+    }
+
+    /// Lists all such outputs from this one on.
+    pub(crate) fn spent_from(&self, first: OutPoint) -> impl Iterator<Item = (&OutPoint, &TxOut)> {
+        self.spent.range(first..).map(|(coin, (_, output))| (coin, output))
+    }
+
+    /// Takes the stored ones. Call it after the totals of the addresses are loaded.
+    pub(crate) fn load_spent(&mut self, all: Vec<(OutPoint, TxOut)>) {
+        let with_place = |(coin, output): (OutPoint, TxOut)| {
+            let place = self.place(&output.script_pubkey);
+            if place.is_some_and(|place| !self.settled.contains_key(&place)) {
+                self.index_txout(coin, &output);
+            }
+            (coin, (place, output))
+        };
+        self.spent = all.into_iter().map(with_place).collect();
+    }
+
+    /// Adds or removes one. That never changes whether the output counts as the wallet's.
+    pub(crate) fn set_spent(&mut self, coin: OutPoint, output: Option<TxOut>) {
+        if let Some(output) = output {
+            self.spent.insert(coin, (self.txout(coin).map(|(place, _)| *place), output));
+        } else if let Some((Some(_), output)) = self.spent.remove(&coin) {
+            self.index_txout(coin, &output);
+        }
     }
 
     /// The index of the last key that any transaction has paid to.
@@ -176,10 +215,13 @@ impl Scripts {
     /// An output that pays to the wallet, even if it is spent or its transaction was replaced. It is absent once both its
     /// transaction and its spender are settled.
     pub(crate) fn txout(&self, outpoint: OutPoint) -> Option<(&Place, &TxOut)> {
-        self.watched.txout(outpoint)
+        self.watched.txout(outpoint).or_else(|| {
+            let (place, output) = self.spent.get(&outpoint)?;
+            Some((place.as_ref()?, output))
+        })
     }
 
-    /// All such outputs of these keys, in their order.
+    /// The outputs of these keys, in their order. Those of settled transactions may be absent.
     pub(crate) fn outputs(
         &self,
         keychain: KeychainKind,
@@ -223,6 +265,7 @@ impl Indexer for Scripts {
 
     fn is_tx_relevant(&self, tx: &Transaction) -> bool {
         self.watched.is_relevant(tx)
+            || tx.input.iter().any(|input| self.txout(input.previous_output).is_some())
             || tx.output.iter().any(|output| self.receive.key_of(&output.script_pubkey).is_some())
     }
 }

@@ -49,8 +49,7 @@ pub(super) fn families(wallet: &Graph, must_stay: impl Fn(Txid, &Transaction) ->
 
 /// Whether a transaction that is [`DEPTH`] blocks deep spends the output.
 pub(super) fn is_spent_for_good(wallet: &Graph, coin: OutPoint) -> bool {
-    wallet.view().spent.contains_key(&coin)
-        || wallet.tx_graph().outspends(coin).iter().any(|txid| is_deep(wallet, txid))
+    wallet.scripts().spent(coin).is_some() || wallet.tx_graph().outspends(coin).iter().any(|txid| is_deep(wallet, txid))
 }
 
 fn family(wallet: &Graph, first: Txid, seen: &mut HashSet<Txid>) -> Vec<Txid> {

@@ -62,9 +62,9 @@ impl Wallet {
         blocks.iter().for_each(|block| inner.taproot.forget(self.kv(), block.hash, tip));
 
         let links = links(wallet, &all, |txid| !txids.contains(txid));
-        links.iter().for_each(|(coin, output)| remains::write_spent(self.kv(), *coin, output.as_ref()));
         self.count_received(wallet, &all, true);
         wallet.remove(&txids, &links);
+        remains::write_spent(self.kv(), wallet.scripts(), links.into_keys());
         rows
     }
 
@@ -80,10 +80,9 @@ impl Wallet {
             all.iter().flat_map(Settled::inputs).collect(),
             all.iter().flat_map(|it| it.own_inputs().chain(it.own_outputs())).collect(),
         );
-        for (coin, output) in links(wallet, &all, |_| true) {
-            remains::write_spent(self.kv(), coin, output.as_ref());
-            wallet.set_spent(coin, output);
-        }
+        let links = links(wallet, &all, |_| true);
+        links.iter().for_each(|(coin, output)| wallet.set_spent(*coin, output.clone()));
+        remains::write_spent(self.kv(), wallet.scripts(), links.into_keys());
         self.count_received(wallet, &all, false);
         self.record(inner);
         Ok(all.iter().map(|it| it.txid).collect())

@@ -40,7 +40,7 @@ impl Settled {
         let own = outputs().filter(|coin| is_own(*coin)).map(|coin| coin.vout).collect();
         let mut details = Details { own, ..Details::default() };
         if let Some(ChainPosition::Confirmed { anchor, .. }) = wallet.view().positions.get(&txid) {
-            let known = |(index, coin)| Some((index, wallet.tx_graph().get_txout(coin)?.clone(), is_own(coin)));
+            let known = |(index, coin)| Some((index, wallet.get_txout(coin)?.clone(), is_own(coin)));
             details.block = Some(*anchor);
             details.inputs = tx.input.iter().map(|input| input.previous_output).enumerate().filter_map(known).collect();
             details.spent = outputs().filter(|coin| is_spent_for_good(wallet, *coin)).map(|coin| coin.vout).collect();

@@ -306,7 +306,7 @@ impl World {
                     }
                     node.take_over();
                 }
-                let has_links = !self.nodes[1].wallet.lock().wallet.view().spent.is_empty();
+                let has_links = self.nodes[1].kv.0.lock().unwrap().keys().any(|key| key.key.starts_with("spent-"));
                 covered.extend(has_links.then_some("a takeover with a settled neighbour"));
             }
             22 if !self.made.is_empty() => {
@@ -456,4 +456,33 @@ fn p8_a_damaged_row_is_an_error_that_changes_nothing() {
     let recalled = world.nodes[1].wallet.recall(&rows);
     assert!(matches!(recalled, Err(WalletError::Settled(txid)) if txid == rows[1].txid), "{recalled:?}");
     world.compare();
+}
+
+#[test]
+fn a_consolidation_keeps_few_bytes_for_each_settled_deposit() {
+    const COUNT: u32 = 1000;
+    let mut world = World::new();
+    let (script, node) = (world.address(1), &mut world.nodes[1]);
+    let deposits = Vec::from_iter((0..COUNT).map(|salt| pay(script.clone(), 1000, salt)));
+    let mut merge = pay(node.wallet.own_script(), 900 * u64::from(COUNT), 0);
+    let spend = |tx: &Transaction| TxIn { previous_output: OutPoint::new(tx.compute_txid(), 0), ..TxIn::default() };
+    merge.input = deposits.iter().map(spend).collect();
+    node.wallet.block_connected(&block(node.wallet.best_block().block_hash, 1, deposits), 1);
+    node.wallet.block_connected(&block(node.wallet.best_block().block_hash, 2, vec![merge.clone()]), 2);
+    node.wallet.block_connected(&block(BlockHash::all_zeros(), 0, vec![]), 3000);
+    assert_eq!(node.settle().len(), COUNT as usize);
+
+    for when in ["after the move", "after a takeover"] {
+        assert_eq!(node.wallet.fee(&merge), Some(Amount::from_sat(100 * u64::from(COUNT))), "{when}");
+        assert_eq!(node.wallet.movement(merge.compute_txid()).unwrap().spent_sat, [Some(1000); COUNT as usize]);
+        let inner = node.wallet.lock();
+        let indexed = inner.wallet.scripts().outputs(KeychainKind::External, 0..u32::MAX).count();
+        assert_eq!((inner.wallet.tx_graph().floating_txouts().count(), indexed), (0, 0), "in BDK {when}");
+        drop(inner);
+        node.take_over();
+    }
+    let records = node.kv.0.lock().unwrap();
+    let spent = Vec::from_iter(records.iter().filter(|(key, _)| key.key.starts_with("spent-")));
+    assert!(spent.len() <= 256, "{} records", spent.len());
+    assert_eq!(spent.iter().map(|(_, bytes)| bytes.len()).sum::<usize>(), 67 * COUNT as usize);
 }

@@ -151,7 +151,7 @@ impl Stuck {
             let tx = stuck(inner, txid)?;
             let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
             let foreign = || refuse("spends coins that are not the wallet's");
-            let fee = graph.calculate_fee(&tx).map_err(|_| foreign())?;
+            let fee = inner.wallet.fee(&tx).ok_or_else(foreign)?;
             all.fees += fee;
             all.lowest_rate = all.lowest_rate.min(fee / tx.weight());
             all.height = all.height.max(tx.lock_time.to_consensus_u32());

@@ -210,7 +210,7 @@ impl Wallet {
 
     /// The fee of a transaction whose inputs the wallet knows.
     pub fn fee(&self, tx: &Transaction) -> Option<Amount> {
-        self.lock().wallet.tx_graph().calculate_fee(tx).ok()
+        self.lock().wallet.fee(tx)
     }
 }
 

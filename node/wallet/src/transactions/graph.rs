@@ -17,7 +17,7 @@ use bdk_wallet::{
     },
     descriptor::ExtendedDescriptor,
 };
-use bitcoin::{Address, Block, Network, OutPoint, Script, Transaction, TxOut, Txid};
+use bitcoin::{Address, Amount, Block, Network, OutPoint, Script, Transaction, TxIn, TxOut, Txid};
 
 use crate::{
     addresses::scripts::{Branch, Place, Scripts},
@@ -59,14 +59,14 @@ impl Graph {
         for (txid, at) in mem::take(&mut tx_graph.first_seen) {
             let _ = indexed.insert_seen_at(txid, at);
         }
-        tx_graph.txouts.extend(remains.spent.clone());
         indexed.apply_changeset(indexed_tx_graph::ChangeSet { tx_graph, indexer: () });
         for (place, received) in remains.received {
             *indexed.index.settled_mut(place) = received;
         }
+        indexed.index.load_spent(remains.spent);
         Ok(Self {
             network: network.ok_or_else(|| Box::new(LoadError::MissingNetwork))?,
-            view: View::of(&indexed, &local_chain, remains.spent),
+            view: View::of(&indexed, &local_chain),
             chain: LocalChain::from_changeset(local_chain).map_err(|_| Box::new(LoadError::MissingGenesis))?,
             indexed,
             locked: locked_outpoints.outpoints.into_iter().filter_map(|(coin, is)| is.then_some(coin)).collect(),
@@ -86,6 +86,21 @@ impl Graph {
     /// Also has the transactions that were replaced.
     pub(crate) fn tx_graph(&self) -> &TxGraph<ConfirmationBlockTime> {
         self.indexed.graph()
+    }
+
+    /// Returns any known output, even one of a settled transaction whose spender is still here.
+    pub(crate) fn get_txout(&self, coin: OutPoint) -> Option<&TxOut> {
+        self.tx_graph().get_txout(coin).or_else(|| self.scripts().spent(coin))
+    }
+
+    /// Returns the fee of a transaction if all its inputs are known, and cover its outputs.
+    pub(crate) fn fee(&self, tx: &Transaction) -> Option<Amount> {
+        if tx.is_coinbase() {
+            return Some(Amount::ZERO);
+        }
+        let add = |sum: Amount, input: &TxIn| sum.checked_add(self.get_txout(input.previous_output)?.value);
+        let spent = tx.input.iter().try_fold(Amount::ZERO, add)?;
+        tx.output.iter().try_fold(spent, |left, output| left.checked_sub(output.value))
     }
 
     pub(crate) fn view(&self) -> &View {
@@ -224,12 +239,10 @@ impl Graph {
     ///
     /// BDK's graph cannot forget, so this copies the rest into a new one.
     pub(crate) fn remove(&mut self, txids: &HashSet<Txid>, links: &BTreeMap<OutPoint, Option<TxOut>>) {
-        self.view.spent.retain(|coin, _| !links.contains_key(coin));
-        self.view.spent.extend(links.iter().filter_map(|(coin, output)| Some((*coin, output.clone()?))));
-        let (old, spent) = (self.indexed.graph(), &self.view.spent);
+        links.iter().for_each(|(coin, output)| self.indexed.index.set_spent(*coin, output.clone()));
+        let old = self.indexed.graph();
         let outputs = old.floating_txouts().filter(|(coin, _)| !links.contains_key(coin));
-        let outputs: HashMap<_, _> =
-            outputs.map(|(coin, output)| (coin, output.clone())).chain(spent.clone()).collect();
+        let outputs: HashMap<_, _> = outputs.map(|(coin, output)| (coin, output.clone())).collect();
         let kept: HashSet<Txid> = old.full_txs().map(|node| node.txid).filter(|txid| !txids.contains(txid)).collect();
         let scripts = self.indexed.index.take(|coin| kept.contains(&coin.txid) || outputs.contains_key(&coin));
 
@@ -286,7 +299,8 @@ impl Graph {
 
     /// Notes that only one side of a spent output is in memory or, with `None`, that this is no longer so.
     pub(crate) fn set_spent(&mut self, coin: OutPoint, output: Option<TxOut>) {
-        self.view.set_spent(&self.indexed, coin, output);
+        self.indexed.index.set_spent(coin, output);
+        self.view.note_coin(&self.indexed, coin);
     }
 
     /// All changes since the last call.

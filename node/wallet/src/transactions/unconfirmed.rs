@@ -63,7 +63,7 @@ impl<'a> Unconfirmed<'a> {
     pub(crate) fn is_firm(&self, txid: Txid, contested: &HashSet<Txid>) -> bool {
         let graph = self.wallet.tx_graph();
         let is_ours = |input: &bitcoin::TxIn| {
-            graph.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(&spent.script_pubkey))
+            self.wallet.get_txout(input.previous_output).is_some_and(|spent| self.wallet.is_mine(&spent.script_pubkey))
         };
         let has_lost = |(_, rival): (usize, Txid)| {
             self.wallet.double_spent().get(&rival).is_some_and(|lost| lost.confirmations >= ANTI_REORG_DELAY)
@@ -117,7 +117,7 @@ impl<'a> Unconfirmed<'a> {
     }
 
     fn fee(&self, tx: &Transaction) -> Amount {
-        self.wallet.tx_graph().calculate_fee(tx).unwrap_or(Amount::ZERO)
+        self.wallet.fee(tx).unwrap_or(Amount::ZERO)
     }
 
     fn with_ancestors(&self, from: impl IntoIterator<Item = Txid>) -> BTreeSet<Txid> {

@@ -14,7 +14,7 @@ use bdk_wallet::{
         TxUpdate, local_chain, tx_graph,
     },
 };
-use bitcoin::{Amount, BlockHash, OutPoint, Transaction, TxOut, Txid};
+use bitcoin::{Amount, BlockHash, OutPoint, Transaction, Txid};
 use holdfast_model::TransactionPlace;
 
 use crate::{
@@ -42,8 +42,6 @@ pub(crate) struct View {
     /// The block rewards.
     pub rewards: BTreeSet<Txid>,
     pub unspent: BTreeMap<(Amount, OutPoint), LocalOutput>,
-    /// The outputs that a settled transaction has made or spent, while the other side is still here.
-    pub spent: BTreeMap<OutPoint, TxOut>,
     /// The coins that a block has created and none has spent, and their value.
     mined_coins: HashSet<OutPoint>,
     pub mined_coins_sat: u64,
@@ -53,8 +51,8 @@ pub(crate) struct View {
 }
 
 impl View {
-    pub(crate) fn of(indexed: &Indexed, blocks: &local_chain::ChangeSet, spent: BTreeMap<OutPoint, TxOut>) -> Self {
-        let mut view = Self { spent, ..Self::default() };
+    pub(crate) fn of(indexed: &Indexed, blocks: &local_chain::ChangeSet) -> Self {
+        let mut view = Self::default();
         view.blocks.apply(blocks);
         for (txid, anchors) in indexed.graph().all_anchors() {
             anchors.iter().for_each(|anchor| view.anchored.entry(anchor.block_id.height).or_default().push(*txid));
@@ -116,15 +114,6 @@ impl View {
         let pruned = self.blocks.0.keys().copied().filter(is_needless).map(|height| (height, None)).collect();
         self.blocks.apply(&pruned);
         pruned
-    }
-
-    /// Adds an output to [`Self::spent`], or removes it.
-    pub(crate) fn set_spent(&mut self, indexed: &Indexed, coin: OutPoint, output: Option<TxOut>) {
-        match output {
-            Some(output) => self.spent.insert(coin, output),
-            None => self.spent.remove(&coin),
-        };
-        self.note_coin(indexed, coin);
     }
 
     fn remove_position(&mut self, txid: Txid) {
@@ -195,9 +184,10 @@ impl View {
         }
     }
 
-    fn note_coin(&mut self, indexed: &Indexed, outpoint: OutPoint) {
+    /// Works out whether an output is an unspent coin.
+    pub(crate) fn note_coin(&mut self, indexed: &Indexed, outpoint: OutPoint) {
         let Some((place, txout)) = indexed.index.txout(outpoint) else { return };
-        let made = self.positions.get(&outpoint.txid).filter(|_| !self.spent.contains_key(&outpoint));
+        let made = self.positions.get(&outpoint.txid).filter(|_| indexed.index.spent(outpoint).is_none());
         let spent = indexed.graph().outspends(outpoint).iter().find_map(|spender| self.positions.get(spender));
         if let (Some(&chain_position), None) = (made, spent) {
             let (keychain, derivation_index, txout) = (place.keychain, place.index, txout.clone());
