@@ -33,7 +33,7 @@ use crate::{
     },
     transactions::{
         conflicts::{conflicts, load_contested},
-        deposits::{DepositTracker, spends},
+        deposits::{DepositTracker, may_change, spends},
         graph::Graph,
         mempool,
         unconfirmed::{Unconfirmed, parents},
@@ -279,10 +279,13 @@ impl Wallet {
     }
 
     /// Reports changes of deposits from now on. A deposit is confirmed when it is `confirmations` blocks deep. `committed` are
-    /// those of earlier leaders that may still change.
-    pub fn with_deposits(self, confirmations: u32, committed: Vec<Deposit>, tell: Box<TellDeposit>) -> Self {
+    /// the newest ones of earlier leaders, and those that may still change.
+    pub fn with_deposits(self, confirmations: u32, mut committed: Vec<Deposit>, tell: Box<TellDeposit>) -> Self {
         {
             let mut inner = self.lock();
+            // The store does not know the tip, so it returns the last deposits however old they are.
+            let tip = inner.wallet.latest_checkpoint().height();
+            committed.retain(|deposit| may_change(deposit, tip));
             let inputs = |txid| match inner.wallet.tx_graph().get_tx(txid) {
                 Some(tx) => spends(&tx),
                 None => mempool::stored_inputs(&*self.kv, txid),

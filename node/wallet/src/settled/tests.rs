@@ -486,3 +486,19 @@ fn a_consolidation_keeps_few_bytes_for_each_settled_deposit() {
     assert!(spent.len() <= 256, "{} records", spent.len());
     assert_eq!(spent.iter().map(|(_, bytes)| bytes.len()).sum::<usize>(), 67 * COUNT as usize);
 }
+
+#[test]
+fn a_new_leader_watches_a_confirmed_deposit_only_as_long_as_the_last_would_have() {
+    let mut world = World::new();
+    let own = vec![world.address(1)];
+    let coin = OutPoint::new(world.send(&[], own).compute_txid(), 0);
+    world.mine(1, 0, false);
+    for (tip, is_watched) in [(Deposit::WATCHED_BLOCKS, true), (Deposit::WATCHED_BLOCKS + 1, false)] {
+        world.mine(tip, 0, false);
+        let node = &world.nodes[0];
+        let committed = Vec::from_iter(node.deposits.lock().unwrap().last().cloned());
+        let next = open(&node.kv).with_deposits(1, committed, Box::new(|_| ()));
+        let watches = [&node.wallet, &next].map(|wallet| !wallet.lock().deposits.inputs(&coin).is_empty());
+        assert_eq!(watches, [is_watched; 2], "at {tip}");
+    }
+}

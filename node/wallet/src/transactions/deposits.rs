@@ -44,6 +44,12 @@ impl Watched {
     }
 }
 
+/// Whether the wallet must still watch a deposit when the chain is at `tip`.
+pub(crate) fn may_change(deposit: &Deposit, tip: u32) -> bool {
+    let is_over = matches!(deposit.standing, DepositStanding::Confirmed | DepositStanding::Gone);
+    !is_over || deposit.block.is_none_or(|(at, _)| at + Deposit::WATCHED_BLOCKS > tip)
+}
+
 impl DepositTracker {
     /// A deposit is confirmed with `depth` confirmations.
     pub fn new(depth: u32) -> Self {
@@ -136,10 +142,7 @@ impl DepositTracker {
                 DepositStanding::Gone => {}
             }
         }
-        self.watched.retain(|_, watched| {
-            let is_over = matches!(watched.deposit.standing, DepositStanding::Confirmed | DepositStanding::Gone);
-            !is_over || watched.deposit.block.is_none_or(|(at, _)| at + Deposit::WATCHED_BLOCKS > height)
-        });
+        self.watched.retain(|_, watched| may_change(&watched.deposit, height));
         changed
     }
 
