@@ -23,6 +23,9 @@ pub async fn add_rows(deployment: &Deployment, payments: u32) -> Result<()> {
 }
 
 /// Adds the rows of payments, and their old commitments to the monitor of one channel.
+///
+/// The channel's commitment numbers cannot rise, because the peer and the signer know them. So the monitor has more
+/// commitments than numbers, and a leader with `commits.move_history` would refuse to trim it.
 pub async fn add_payments(deployment: &Deployment, payments: u32, channel: &[u8]) -> Result<()> {
     add_rows(deployment, payments).await?;
     let client = deployment.postgres().client().await?;

@@ -30,7 +30,7 @@ use crate::{
 const PEERS: [&str; 10] =
     ["payer", "peer-2", "peer-3", "peer-4", "peer-5", "peer-6", "peer-7", "peer-8", "peer-9", "peer-10"];
 /// Raise it when the generator changes, so that older nodes in the cache are not used.
-const EDITION: u32 = 3;
+const EDITION: u32 = 4;
 /// As many as a new leader may have to replay.
 const FULL_BLOCKS: u32 = 50;
 /// The node watches a deposit for this many blocks.
@@ -107,7 +107,9 @@ pub async fn measure(size: Size, arguments: &Arguments) -> Result<Aged> {
 
 fn builder(size: Size) -> Builder {
     let peers = &PEERS[..size.channels().min(PEERS.len())];
-    Deployment::builder().counterparties(peers).in_memory(peers).without_gossip().settings(network::SETTINGS)
+    let builder = Deployment::builder().counterparties(peers).in_memory(peers).without_gossip();
+    // Only a node that moves no history can have the monitor that `history::add_payments` writes.
+    builder.settings(network::SETTINGS).settings("node.commits.move_history = false")
 }
 
 async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
