@@ -344,7 +344,7 @@ gateway-test: system bitcoind build
 .PHONY: interop limits-test
 interop: bitcoind build
 	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))
-	HOLDFAST_RESTARTS=$(RESTARTS) $(INTEROP) --skip comparison:: --skip limits:: $(ONLY)
+	HOLDFAST_RESTARTS=$(RESTARTS) $(INTEROP) --skip comparison:: --skip limits::p7_a_busy $(ONLY)
 	$(if $(filter eclair,$(ONLY)),,$(MAKE) limits-test)
 
 limits-test: bitcoind build
