@@ -43,8 +43,8 @@ fn p6_a_leader_withholds_a_commitment_that_it_lacks_and_the_next_one_takes_all()
 
 #[test]
 fn p6_a_takeover_finds_the_first_and_the_last_commitment_of_a_row() {
-    let edges: [fn(&[Range<u64>]) -> u64; 3] =
-        [|rows| rows[2].start, |rows| rows[2].end - 1, |rows| rows[rows.len() - 1].end - 1];
+    type Edge = fn(&[Range<u64>]) -> u64;
+    let edges: [Edge; 3] = [|rows| rows[2].start, |rows| rows[2].end - 1, |rows| rows[rows.len() - 1].end - 1];
     for edge in edges {
         let mut breach = Breach::after_history(true);
         let old = breach.states[&edge(&breach.rows())].commitment.clone();
@@ -81,7 +81,7 @@ fn p6_a_second_level_transaction_in_the_block_of_the_breach_is_punished() {
 }
 
 #[test]
-fn p6_a_breach_that_confirms_again_after_a_reorganisation_is_recalled_once() {
+fn p6_a_breach_that_confirms_again_after_a_reorganisation_is_recalled_only_if_it_is_missing() {
     let mut breach = Breach::after_history(true);
     let old = breach.with_preimage.commitment.clone();
     breach.confirm(&[&old]);
@@ -91,9 +91,11 @@ fn p6_a_breach_that_confirms_again_after_a_reorganisation_is_recalled_once() {
     breach.confirm(&[&old]);
     breach.world.sync_ours();
     assert!(!breach.is_withholding());
+    // While no block had the commitment, a snapshot may have moved it out again.
+    let is_stored = Commitments::parse(&breach.stored()).unwrap().has_entry(old.compute_txid());
     breach.world.crash();
     breach.must_take_all_but(0);
-    assert_eq!(breach.recalls(), 1);
+    assert_eq!(breach.recalls(), if is_stored { 1 } else { 2 });
 }
 
 /// The first recall makes the monitor look as if one commitment less had been trimmed.

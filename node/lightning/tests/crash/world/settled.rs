@@ -85,7 +85,7 @@ impl World {
         for one in &all {
             assert_eq!(
                 self.transactions(v1::ListTransactionsRequest { txid: one.txid.clone(), ..any() }, 3),
-                [one.clone()]
+                std::slice::from_ref(one)
             );
             let (from_height, to_height) = (one.block_height.unwrap(), one.block_height);
             let of_block = Vec::from_iter(all.iter().filter(|it| it.block_height == to_height).cloned());
