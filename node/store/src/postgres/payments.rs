@@ -12,6 +12,7 @@ use super::from_bigint;
 use super::pages::{Sequences, bigint};
 use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
+use super::scopes::{is_among, sequences_of};
 use super::text::{given, text};
 
 /// Without a filter, so many payments cost about as much as a lookup.
@@ -100,7 +101,7 @@ impl PgReader {
     }
 
     pub async fn payment_count(&self, filter: &PaymentFilter) -> Result<i64, ReadError> {
-        let sql = format!("SELECT count(*) FROM holdfast.payments WHERE {}", conditions(filter));
+        let sql = format!("SELECT count(*) FROM {} WHERE {}", source(filter), conditions(filter));
         let ((since, until), label) = (period(None, None), None::<Vec<u8>>);
         Ok(self.list(&sql, &[&since, &until, &label], |row| Ok(row.try_get(0)?)).await?.pop().unwrap_or(0))
     }
@@ -135,13 +136,23 @@ impl PgReader {
     }
 }
 
-/// `OFFSET` makes the planner find the payable ones first, by their own index, rather than test each row of an ordered list.
+/// Returns the rows among which the filter's payments are. Each `OFFSET` keeps the planner from walking along all payments.
 fn source(filter: &PaymentFilter) -> String {
-    let Some(ExpiredInvoices { through_s, earlier }) = &filter.payable else { return "holdfast.payments".to_owned() };
-    let later = |at_s| format!("holdfast.expires_s(invoice) > {at_s}");
-    let mut all = vec!["direction = 'inbound' AND status = 'pending'".to_owned(), later(through_s)];
-    all.extend(earlier.iter().map(|[newest, at_s]| format!("(sequence > {newest} OR {})", later(at_s))));
-    format!("(SELECT * FROM holdfast.payments WHERE {} OFFSET 0) AS payments", all.join(" AND "))
+    let own = filter.scope.as_ref().map(|scope| sequences_of(scope, filter.direction, filter.kind));
+    if let Some(ExpiredInvoices { through_s, earlier }) = &filter.payable {
+        let later = |at_s| format!("holdfast.expires_s(invoice) > {at_s}");
+        let mut all = vec!["direction = 'inbound' AND status = 'pending'".to_owned(), later(through_s)];
+        all.extend(earlier.iter().map(|[newest, at_s]| format!("(sequence > {newest} OR {})", later(at_s))));
+        all.extend(own.as_deref().map(is_among));
+        return format!("(SELECT * FROM holdfast.payments WHERE {} OFFSET 0) AS payments", all.join(" AND "));
+    }
+    let Some(own) = own else { return "holdfast.payments".to_owned() };
+    // With these, another index may find fewer rows than the scope has, so the planner chooses.
+    let has_other_index = filter.label.is_some()
+        || filter.status.is_some_and(|status| status != PaymentStatus::Succeeded)
+        || matches!(filter.order, PaymentOrder::SettledAfter(_));
+    let each = "LATERAL (SELECT * FROM holdfast.payments WHERE sequence = own.sequence OFFSET 0) AS payments";
+    format!("({own}) AS own JOIN {} USING (sequence)", if has_other_index { "holdfast.payments" } else { each })
 }
 
 /// Writes names into the SQL instead of passing them as parameters, so that the planner can use partial indexes.
@@ -150,7 +161,6 @@ fn conditions(filter: &PaymentFilter) -> String {
     all.extend(filter.direction.map(|direction| format!("direction = '{}'", direction_name(direction))));
     all.extend(filter.kind.map(|kind| format!("kind = '{}'", kind_name(kind))));
     all.extend(filter.status.map(|status| format!("status = '{}'", status_name(status))));
-    all.extend(filter.scope.as_ref().map(|scope| super::scopes::owns_payment(scope, filter.direction)));
     all.push(if filter.label.is_some() { "label = holdfast.text_of($3)" } else { "$3::bytea IS NULL" }.to_owned());
     all.join(" AND ")
 }

@@ -1,6 +1,6 @@
 //! Finds what belongs to a scope, by the idempotency keys under which it was created.
 
-use holdfast_model::{Direction, ReadError, to_bigint};
+use holdfast_model::{Direction, PaymentKind, ReadError, to_bigint};
 use holdfast_proto::{
     node::v1::{AssignLostDepositsResponse, OwnedKind},
     scope::Scope,
@@ -8,6 +8,7 @@ use holdfast_proto::{
 use tokio_postgres::Row;
 
 use super::read::{PgReader, array};
+use super::rows::{direction_name, kind_name};
 
 impl PgReader {
     /// The scope that has a key of this kind for `id`.
@@ -21,10 +22,14 @@ impl PgReader {
     pub async fn owned(&self, scope: &Scope, kind: OwnedKind, ids: &[[u8; 32]]) -> Result<Vec<[u8; 32]>, ReadError> {
         let sql = match kind {
             OwnedKind::Invoice => {
-                let is_owned = owns_payment(scope, Some(Direction::Inbound));
+                let is_owned = is_among(&sequences_of(scope, Some(Direction::Inbound), None));
                 format!("SELECT payment_id FROM holdfast.payments WHERE payment_id = ANY($1) AND {is_owned}")
             }
-            _ => format!("SELECT id FROM unnest($1::bytea[]) AS id WHERE {}", has_key(scope, kind, "id")),
+            _ => format!(
+                "SELECT id FROM unnest($1::bytea[]) AS id
+                WHERE EXISTS (SELECT FROM holdfast.payment_keys WHERE payment_id = id AND starts_with(key, '{}'))",
+                scope.prefix(kind)
+            ),
         };
         let ids: Vec<&[u8]> = ids.iter().map(|id| &id[..]).collect();
         self.rows(&sql, &[&ids], |row: &Row| array(row.try_get(0)?)).await
@@ -57,22 +62,15 @@ impl PgReader {
     }
 }
 
-/// A condition on a row of `payments`. A payment for an offer belongs to the offer's scope.
-pub(super) fn owns_payment(scope: &Scope, direction: Option<Direction>) -> String {
-    let [invoiced, sent] =
-        [OwnedKind::Invoice, OwnedKind::Spend].map(|kind| has_key(scope, kind, "payments.payment_id"));
-    let offers =
-        format!("SELECT o.offer FROM holdfast.offers o WHERE {}", has_key(scope, OwnedKind::Offer, "o.offer_id"));
-    let inbound = format!("direction = 'inbound' AND ({invoiced} OR kind = 'offer' AND offer IN ({offers}))");
-    let outbound = format!("direction = 'outbound' AND {sent}");
-    match direction {
-        Some(Direction::Inbound) => inbound,
-        Some(Direction::Outbound) => outbound,
-        None => format!("({inbound} OR {outbound})"),
-    }
+/// Selects the sequences of a scope's payments. A payment for an offer belongs to the offer's scope.
+pub(super) fn sequences_of(scope: &Scope, direction: Option<Direction>, kind: Option<PaymentKind>) -> String {
+    let mut all = vec![format!("scope = '{scope}'")];
+    all.extend(direction.map(|direction| format!("direction = '{}'", direction_name(direction))));
+    all.extend(kind.map(|kind| format!("kind = '{}'", kind_name(kind))));
+    format!("SELECT sequence FROM holdfast.scoped_payments WHERE {}", all.join(" AND "))
 }
 
-fn has_key(scope: &Scope, kind: OwnedKind, id: &str) -> String {
-    let prefix = scope.prefix(kind);
-    format!("EXISTS (SELECT FROM holdfast.payment_keys k WHERE k.payment_id = {id} AND starts_with(k.key, '{prefix}'))")
+/// A condition on a row of `payments`, which costs one lookup.
+pub(super) fn is_among(sequences: &str) -> String {
+    format!("EXISTS ({sequences} AND sequence = payments.sequence OFFSET 0)")
 }

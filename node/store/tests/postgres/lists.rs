@@ -25,8 +25,8 @@ async fn a_slow_list_delays_no_lookup_and_no_health_check() {
     for reader in [PgReader::new(server.config()), PgReader::of_primary(server.config())] {
         // A lock on a table that only the list reads makes it slow.
         for (table, list) in [
-            ("offers", boxed(reader.payments(10, None, &scoped))),
-            ("offers", boxed(reader.payment_count(&scoped))),
+            ("scoped_payments", boxed(reader.payments(10, None, &scoped))),
+            ("scoped_payments", boxed(reader.payment_count(&scoped))),
             ("offers", boxed(reader.offers(10, None))),
             ("payment_parts", boxed(reader.parts_of_all(&[[1; 32]]))),
             ("forwards", boxed(reader.forwards(10, None, recent))),

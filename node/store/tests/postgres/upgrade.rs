@@ -118,6 +118,8 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
         DROP FUNCTION holdfast.expires_s CASCADE;
         DROP TABLE holdfast.revoked_commitments, holdfast.settled_transactions, holdfast.settled_children;
         DROP FUNCTION holdfast.apply_listed_effect;
+        DROP TABLE holdfast.scoped_payments;
+        DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
         DROP FUNCTION holdfast.note_moved_history, holdfast.revoked_checksum;
         ALTER TABLE holdfast.monitors DROP moved_commitments, DROP moved_htlcs;
         DROP TABLE holdfast.imports, holdfast.imported_versions, holdfast.earlier_totals CASCADE;
