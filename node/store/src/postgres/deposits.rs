@@ -14,10 +14,18 @@ pub(super) async fn deposits(client: &Client) -> Result<Vec<Deposit>, Failure> {
     rows.iter().map(deposit).collect()
 }
 
+/// The store does not know the tip. But that is at least at the newest deposit, and two weeks above a settled transaction,
+/// whose place counts its height down. The range's upper end leads the planner to the index.
 const OPEN: &str = "SELECT outpoint, address, amount_sat, standing, block_height, block_hash, confirmations
-    FROM holdfast.deposits
-    WHERE standing IN ('unconfirmed', 'mined')
-        OR block_height > (SELECT max(block_height) FROM holdfast.deposits) - $1";
+    FROM holdfast.deposits WHERE standing IN ('unconfirmed', 'mined')
+    UNION ALL
+    SELECT outpoint, address, amount_sat, standing, block_height, block_hash, confirmations
+    FROM holdfast.deposits WHERE standing NOT IN ('unconfirmed', 'mined')
+        AND block_height <= (SELECT max(block_height) FROM holdfast.deposits)
+        AND block_height > greatest(
+            (SELECT max(block_height) FROM holdfast.deposits) - $1,
+            (SELECT 2147483647 - ('x' || encode(substr(place, 1, 4), 'hex'))::bit(32)::bigint
+                FROM holdfast.settled_transactions WHERE place IS NOT NULL ORDER BY place LIMIT 1))";
 
 fn deposit(row: &Row) -> Result<Deposit, Failure> {
     let outpoint: &str = row.try_get(0)?;

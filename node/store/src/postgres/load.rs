@@ -1,12 +1,12 @@
 //! Loads a node from one snapshot, with the same few queries however many channels it has. It leaves out what the reader
 //! has already.
 
-use std::{collections::HashMap, sync::Arc};
+use std::{collections::HashMap, pin::pin, sync::Arc};
 
-use futures::try_join;
+use futures::{TryStreamExt, try_join};
 use holdfast_model::{KvKey, Loaded, LoadedMonitor, MonitorKey, Versions};
 use holdfast_postgres::{Failure, PgConfig, Session};
-use tokio_postgres::Client;
+use tokio_postgres::{Client, types::ToSql};
 
 use super::chunks::{self, ChunkHash};
 use super::deposits::deposits;
@@ -153,9 +153,11 @@ async fn kv(client: &Client, now: &Versions, known: &Versions) -> Result<HashMap
         "SELECT primary_namespace, secondary_namespace, key, value FROM holdfast.kv
         WHERE primary_namespace = ANY ($1) AND ({SHELF}) IN (SELECT * FROM unnest($1::text[], $2::integer[]))"
     );
-    let rows = client.query(&sql, &[&primaries, &lasts]).await?;
-    let mut kv = HashMap::with_capacity(rows.len());
-    for row in rows {
+    // Row by row, so that the records are never in memory twice.
+    let parameters: [&(dyn ToSql + Sync); 2] = [&primaries, &lasts];
+    let mut rows = pin!(client.query_raw(&sql, parameters).await?);
+    let mut kv = HashMap::new();
+    while let Some(row) = rows.try_next().await? {
         let key = KvKey { primary: row.try_get(0)?, secondary: row.try_get(1)?, key: row.try_get(2)? };
         kv.insert(key, row.try_get(3)?);
     }

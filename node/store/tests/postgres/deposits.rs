@@ -1,11 +1,13 @@
 //! Deposits, their events, and what the next leader loads.
 
-use bitcoin::{BlockHash, OutPoint, hashes::Hash};
-use holdfast_model::{Deposit, DepositStanding, Effect, Store};
+use std::collections::BTreeSet;
+
+use bitcoin::{BlockHash, OutPoint, Txid, hashes::Hash};
+use holdfast_model::{Deposit, DepositStanding, Effect, SettledTransaction, Store, TransactionPlace};
 use holdfast_store::postgres::PgReader;
 
 use crate::events::batch;
-use crate::server::{Server, open};
+use crate::server::{Server, open, until};
 
 fn deposit(vout: u32, standing: DepositStanding, height: Option<u32>, confirmations: u32) -> Deposit {
     Deposit {
@@ -69,4 +71,41 @@ async fn each_step_of_a_deposit_is_one_event_and_the_next_leader_loads_the_last(
     let mut loaded: Vec<u32> = store.load().await.unwrap().deposits.iter().map(|known| known.outpoint.vout).collect();
     loaded.sort_unstable();
     assert_eq!(loaded, [1, 4, 5]);
+
+    // Nor are the newest ones, once a transaction of their block has settled.
+    for (height, expected) in [(199, [1, 4, 5].as_slice()), (200, &[1, 5]), (400, &[1])] {
+        let txid = Txid::hash(&u32::to_be_bytes(height));
+        let place = Some(TransactionPlace::new(Some(height), txid));
+        let row = SettledTransaction {
+            txid,
+            family: txid,
+            place,
+            parents: vec![],
+            raw: vec![],
+            details: vec![],
+            booked: None,
+        };
+        store.commit(&batch([Effect::Settled(row)])).await.unwrap();
+        let loaded = store.load().await.unwrap().deposits;
+        assert_eq!(BTreeSet::from_iter(loaded.iter().map(|known| &known.outpoint.vout)), expected.iter().collect());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_reads_only_the_recent_deposits() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let admin = server.admin().await;
+    let one_a_block = "SET session_replication_role = replica;
+        INSERT INTO holdfast.deposits (outpoint, address, amount_sat, standing, block_height, block_hash, confirmations)
+        SELECT repeat('0', 64) || ':' || n, '', 1, 'confirmed', n, repeat('0', 64), 6 FROM generate_series(1, 20000) AS n;
+        ANALYZE holdfast.deposits";
+    admin.batch_execute(one_a_block).await.unwrap();
+    assert_eq!(store.load().await.unwrap().deposits.len(), 288);
+
+    // The server updates its statistics when the session ends.
+    let read = "(SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'deposits')";
+    until(&admin, &format!("SELECT {read} >= 288")).await;
+    let read: i64 = admin.query_one(&format!("SELECT {read}"), &[]).await.unwrap().get(0);
+    assert!(read < 400, "it has read {read} rows");
 }
