@@ -233,7 +233,7 @@ impl Replica {
             never = self.follow_roles() => match never {},
         };
         self.crash_reporter(leadership.term).catch_panics();
-        self.lead(leadership, fronts, &info.api_address).await
+        Box::pin(self.lead(leadership, fronts, &info.api_address)).await
     }
 
     async fn stand_by(self: &Arc<Self>) -> Result<(Leadership, ReplicaInfo), ReplicaError> {
@@ -284,7 +284,8 @@ impl Replica {
         let mut phases = Phases::default();
         let destinations = Arc::new(Destinations::default());
         let heartbeat = Arc::new(Heartbeat::new(term));
-        let prepare = self.prepare(&heartbeat, destinations.clone(), &mut phases);
+        // Each caller of a large future copies it on its stack, and each thread that has polled it keeps those pages.
+        let prepare = Box::pin(self.prepare(&heartbeat, destinations.clone(), &mut phases));
         let alive = self.keep_term(&heartbeat);
         let (comparing, mut lacks) = self.watch_standbys();
         // The replica can lose the lead while its node is still starting.

@@ -109,7 +109,7 @@ impl Replica {
             reader: Arc::new(PgReader::of_primary(self.config.postgres.clone())),
             peers,
         };
-        let assembled = LightningNode::assemble(parts, phases).await?;
+        let assembled = Box::pin(LightningNode::assemble(parts, phases)).await?;
         heartbeat.node.get_or_init(|| assembled.node.clone());
         if let Some(metrics) = self.metrics.get() {
             metrics.register(|registry| assembled.committer.register(registry));
@@ -120,7 +120,8 @@ impl Replica {
     async fn open_store(&self, term: u64, node_id: [u8; 33]) -> Result<(Arc<PgStore>, Loaded, Warm), ReplicaError> {
         let identity = NodeIdentity { node_id, network: self.config.network };
         let mut warm = std::mem::take(&mut *self.copy.lock().await);
-        let (store, mut loaded) = PgStore::take_over(&self.config.postgres, term, identity, warm.versions()).await?;
+        let (store, mut loaded) =
+            Box::pin(PgStore::take_over(&self.config.postgres, term, identity, warm.versions())).await?;
         tracing::info!(
             monitors = loaded.monitors.len(),
             continued = loaded.continued.len(),
