@@ -45,11 +45,13 @@ pub async fn history(
     call: Call,
     request: lnrpc::ForwardingHistoryRequest,
 ) -> Result<lnrpc::ForwardingHistoryResponse, Status> {
-    // The node knows a closed channel only by its id, so a filter by short ids needs them all.
+    // The node knows a closed channel only by its id, so a short id that no open channel has needs all closed ones.
     let mut ids = HashMap::new();
-    if !request.incoming_chan_ids.is_empty() || !request.outgoing_chan_ids.is_empty() {
-        let (open, closed) = tokio::try_join!(call.channels(false), call.channels(true))?;
-        ids = short_ids(open.iter().chain(&closed));
+    for closed in [false, true] {
+        let known: HashSet<u64> = ids.values().copied().collect();
+        if request.incoming_chan_ids.iter().chain(&request.outgoing_chan_ids).any(|id| !known.contains(id)) {
+            ids.extend(short_ids(&call.channels(closed).await?));
+        }
     }
     let (since, until) = (timestamp(request.start_time), timestamp(request.end_time));
     let most = if request.num_max_events == 0 { 100 } else { request.num_max_events.min(50_000) } as usize;
