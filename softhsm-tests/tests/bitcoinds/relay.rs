@@ -34,25 +34,27 @@ async fn p6_a_child_that_bids_the_last_coin_passes_a_bitcoind_without_data_carri
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_the_doctor_names_the_options_that_keep_claims_out_of_a_mempool() {
     let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await.unwrap();
-    // The strictest values that the node can work with.
-    let bearable = ["dustrelayfee=0.00003", "minrelaytxfee=0.00001", "incrementalrelayfee=0.00001", "datacarrier=0"];
-    assert_eq!(findings_with(&scene, &bearable).await, [None, None]);
-
     let mut strict = vec!["dustrelayfee=0.00003001", "minrelaytxfee=0.00001001", "incrementalrelayfee=0.00001001"];
+    // The strictest values that the node can work with.
+    let mut bearable =
+        vec!["dustrelayfee=0.00003", "minrelaytxfee=0.00001", "incrementalrelayfee=0.00001", "datacarrier=0"];
     if scene.bitcoind().rpc("getmempoolinfo", &[]).await.unwrap()["limitclustercount"].is_number() {
         strict.extend(["limitclustercount=63", "limitclustersize=100"]);
+        bearable.extend(["limitclustercount=64", "limitclustersize=101"]);
     }
-    for finding in findings_with(&scene, &strict).await {
-        let finding = finding.expect("the replica and the watchtower must both notice");
+    for finding in findings_with(&scene, &strict, 2).await {
         assert!(strict.iter().all(|line| finding.contains(line.split('=').next().unwrap())), "{finding}");
     }
     let smallest_output = (CUSTOMER.parse::<bitcoin::Address<_>>().unwrap().assume_checked(), Amount::from_sat(294));
     let refused = scene.bitcoind().pay(&[smallest_output]).await.unwrap_err();
     assert!(format!("{refused:#}").contains("dust"), "{refused:#}");
+    // Last, because only the end of the findings shows that the doctor has looked again.
+    findings_with(&scene, &bearable, 0).await;
 }
 
-/// Restarts bitcoind with these settings. Returns what the doctor says about them for the replica, and for the watchtower.
-async fn findings_with(scene: &Scene, settings: &[&str]) -> [Option<String>; 2] {
+/// Restarts bitcoind with these settings. Waits until the doctor has so many findings about them: the replica's, and the
+/// watchtower's. While bitcoind is slow, it shows the earlier ones.
+async fn findings_with(scene: &Scene, settings: &[&str], count: usize) -> Vec<String> {
     scene.bitcoind().reconfigure(settings).await.unwrap();
     // A watchtower rehearses when it starts.
     for signer in scene.signers() {
@@ -65,13 +67,14 @@ async fn findings_with(scene: &Scene, settings: &[&str]) -> [Option<String>; 2] 
         let has_run = |it: &Value| it["success_time"].is_string() || it["problem"].is_string();
         let mut rehearsals = report["rehearsals"].as_array().into_iter().flatten();
         let is_ready = rehearsals.any(|it| it["name"] == "watchtower" && has_run(it));
-        Ok(Probe::when(is_ready, report.clone(), || format!("{report:#}")))
+        let finding = |check: &str| {
+            let found = report["findings"].as_array()?.iter().find(|it| it["check"] == check)?;
+            Some(found["finding"].as_str()?.to_owned())
+        };
+        let findings = Vec::from_iter(["bitcoind-relay", "watchtower-rehearsal"].into_iter().filter_map(finding));
+        Ok(Probe::when(is_ready && findings.len() == count, findings, || format!("{report:#}")))
     };
-    let report = scene.wait_for("the watchtower's rehearsal", PROMPT, rehearsed).await.unwrap();
-    ["bitcoind-relay", "watchtower-rehearsal"].map(|check| {
-        let found = report["findings"].as_array()?.iter().find(|it| it["check"] == check)?;
-        Some(found["finding"].as_str()?.to_owned())
-    })
+    scene.wait_for(&format!("{count} findings about bitcoind's options"), PROMPT, rehearsed).await.unwrap()
 }
 
 #[tokio::test(flavor = "multi_thread")]
