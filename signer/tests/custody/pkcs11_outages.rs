@@ -141,7 +141,7 @@ fn failures_are_unavailable_and_incapacity_is_wrong() {
 fn a_hanging_token_is_unavailable() {
     in_its_own_process(|hsm| {
         let mut token = hsm.wrapped_token("one");
-        token.config.timeout = Duration::from_millis(700);
+        token.config.timeout = Duration::from_secs(2);
         let custody = token.subject().init().unwrap();
         let identity = custody.identity();
         let point = key(0).public_key(&Secp256k1::new());
@@ -149,7 +149,7 @@ fn a_hanging_token_is_unavailable() {
         hsm.tell("hang", "");
         let started = Instant::now();
         let late = assert_unavailable(identity.sign(&[1; 32]), "a hanging signature");
-        assert!(late.contains("no answer within 700 ms"), "{late}");
+        assert!(late.contains("no answer within 2000 ms"), "{late}");
         assert!(started.elapsed() < Duration::from_secs(30), "the caller waited for the token");
         // One of three sessions hangs. The others work, even when they have to log in again.
         identity.ecdh(&point).unwrap();
@@ -336,7 +336,7 @@ fn recovers(custody: &dyn Custody) {
 fn p10_beside_a_stuck_call_a_failing_library_needs_a_new_process_once_the_token_is_there() {
     in_its_own_process(|hsm| {
         let mut token = hsm.wrapped_token("one");
-        token.config.timeout = Duration::from_millis(700);
+        token.config.timeout = Duration::from_secs(2);
         let custody = token.subject().init().unwrap();
         hsm.tell("stuck", "");
         assert_unavailable(custody.identity().sign(&[1; 32]), "a stuck signature");

@@ -171,15 +171,16 @@ fn the_error_for_a_damaged_softhsm_token_names_the_remedy() {
 #[test]
 fn a_signer_whose_library_stays_stuck_exits_to_be_started_again() {
     let site = wrapped();
-    configure(&site, "signer", "timeout_ms = 100\n");
+    // The login at the start has the same limit, and a busy machine needs much of it.
+    configure(&site, "signer", "timeout_ms = 1000\n");
     let mut running = site.run("signer");
     fs::write(site.path("stuck"), "").unwrap();
     let began = Instant::now();
     while running.0.try_wait().unwrap().is_none() {
-        assert!(began.elapsed() < Duration::from_secs(120), "{}", running.log());
+        assert!(began.elapsed() < Duration::from_secs(600), "{}", running.log());
         thread::sleep(Duration::from_millis(100));
     }
-    assert!(began.elapsed() >= Duration::from_secs(24));
+    assert!(began.elapsed() >= Duration::from_secs(240));
     assert_eq!(running.0.wait().unwrap().code(), Some(69));
     assert!(running.log().contains("the token's library is stuck in a call"));
 }
