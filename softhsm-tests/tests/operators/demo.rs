@@ -22,7 +22,8 @@ use super::standard::missing_protections;
 async fn the_demo_survives_its_kills_and_leaves_the_standard_node_running() -> Result<()> {
     let _turn = Turn::take()?;
     let cli = Programs::find()?.cli;
-    let folder = tempfile::tempdir()?;
+    // A failure keeps the logs.
+    let mut folder = tempfile::Builder::new().disable_cleanup(true).tempdir()?;
     // Postgres may run as another user.
     fs::set_permissions(folder.path(), Permissions::from_mode(0o711))?;
     let home = folder.path().join("demo");
@@ -49,5 +50,6 @@ async fn the_demo_survives_its_kills_and_leaves_the_standard_node_running() -> R
 
     demo.signal(Signal::INT)?;
     assert!(demo.wait_exit(2 * PROMPT)?.success(), "{}", demo.log_tail(20));
+    folder.disable_cleanup(false);
     Ok(())
 }
