@@ -359,7 +359,8 @@ bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
 # signatures, custody, aged, gateway, history, routing, light, steady, trace or others. The last eight run only if you name them.
-# `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE, INTERVAL and LND_STORE=postgres.
+# `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL,
+# and `light` ROUNDS. Both need an LND with the build tag kvdb_postgres, and take BESIDE=folder with the programs of another build.
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, its RATE, and the DEPOSITS of the step `ages`.
 bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
 ifeq ($(filter signatures custody gateway history routing light steady trace others,$(ONLY)),)
@@ -388,7 +389,8 @@ ifeq ($(ONLY),routing)
 endif
 ifneq ($(filter light steady trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
-	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) HOLDFAST_LND_STORE=$(LND_STORE) \
+	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
+		HOLDFAST_ROUNDS=$(ROUNDS) HOLDFAST_BESIDE='$(abspath $(BESIDE))' \
 		$(CARGO) test --quiet --workspace --test interop -- --ignored --nocapture --test-threads 1 \
 		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip trace::,comparison::$(ONLY))
 endif

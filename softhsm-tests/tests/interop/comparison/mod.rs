@@ -1,9 +1,11 @@
 //! Holdfast beside other nodes, for `make bench ONLY=others`: payments a second, and the pause after `kill -9` of the active
 //! process. All but `ldk-node` keep their state in Postgres. Nothing here judges a figure.
 
+mod contest;
 mod light;
 mod node;
 mod steady;
+mod sums;
 mod throughput;
 mod trace;
 

@@ -8,7 +8,7 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::{Gateway, sockets, wait::unanswered};
+use holdfast_local::{Gateway, programs::Programs, sockets, wait::unanswered};
 use holdfast_softhsm_tests::rest::{Rest, number, until_state};
 use serde_json::Value;
 use tokio::{
@@ -18,7 +18,7 @@ use tokio::{
 };
 
 use super::{
-    light::{self, pay},
+    contest::{self, pay},
     node::AMOUNT_MSAT,
 };
 use crate::stage::Stage;
@@ -37,9 +37,9 @@ struct Packet {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=trace`"]
 async fn of_a_lone_payment() -> Result<()> {
-    let (stage, gateway) = light::start().await?;
-    let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, light::rest(&*stage.peer)?);
-    light::fill(&stage, &ours).await?;
+    let (stage, gateway) = contest::start(Programs::find()?).await?;
+    let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, contest::rest(&*stage.peer)?);
+    contest::fill(&stage, &ours).await?;
     // The payer has the preimage a round trip before the money is ours to spend.
     stage.until("a first payment", async || pay(&ours, &peer, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await?;
     for (direction, from, to, subscribes) in [

@@ -1,0 +1,160 @@
+//! The nodes that one REST client compares: LND on its disk, LND on Postgres, and Holdfast. Each has one channel from an LND,
+//! the hub.
+
+use std::{
+    env, fs,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use anyhow::{Context, Result, ensure};
+use holdfast_local::{
+    Custody, Deployment, Gateway, postgres::Postgres, process::Process, programs::Programs, wait::unanswered,
+};
+use holdfast_softhsm_tests::{Scene, rest::Rest};
+use serde_json::{Value, json};
+
+use super::{
+    node::{AMOUNT_MSAT, database},
+    sums::Measured,
+};
+use crate::{
+    peer::{self, Kind, Peer},
+    stage::{CAPACITY_SAT, Side, Stage},
+};
+
+/// LND's fastest settings that keep its promises.
+const TUNED: &str = "[Application Options]\ndebuglevel=info\nchannel-commit-interval=2ms\n\
+    [db]\ndb.no-rev-log-amt-data=true\n";
+
+pub struct Contest {
+    on_disk: Arc<dyn Peer>,
+    on_postgres: (Arc<dyn Peer>, Postgres),
+    /// The LNDs share the hub of the first.
+    pub builds: Vec<Build>,
+}
+
+pub struct Build {
+    pub name: String,
+    pub gateway: Gateway,
+    pub stage: Stage,
+}
+
+pub struct Node<'a> {
+    pub name: &'a str,
+    pub rest: Rest,
+    pub hub: Rest,
+    pub measured: Measured<'a>,
+}
+
+impl Contest {
+    /// `HOLDFAST_BESIDE` names folders with other builds of Holdfast, separated by colons. Each gets a hub of its own.
+    pub async fn start() -> Result<Self> {
+        let beside = env::var_os("HOLDFAST_BESIDE").unwrap_or_default();
+        let others = env::split_paths(&beside)
+            .filter_map(|folder| Some((folder.file_name()?.display().to_string(), Programs::in_folder(&folder))));
+        let mut builds = Vec::new();
+        for (name, programs) in [("Holdfast".to_owned(), Programs::find()?)].into_iter().chain(others) {
+            let (stage, gateway) = start(programs).await?;
+            builds.push(Build { name, gateway, stage });
+        }
+        let stage = &builds[0].stage;
+        let on_disk = lnd(stage, "lnd", "").await?;
+        let postgres = Postgres::create_apart(&stage.folder().join("lnd-database")).await?;
+        let settings = format!(
+            "db.backend=postgres\ndb.use-native-sql=true\n[postgres]\ndb.postgres.maxconnections=22\n\
+             db.postgres.dsn=postgres://{}:{}@127.0.0.1:{}/other?sslmode=disable\n",
+            postgres.user(),
+            database(&postgres).await?,
+            postgres.port(),
+        );
+        let on_postgres = lnd(stage, "lnd-sql", &settings).await.context("LND needs the build tag kvdb_postgres")?;
+        Ok(Self { on_disk, on_postgres: (on_postgres, postgres), builds })
+    }
+
+    /// Gives each node half of its channel. The first is LND on its disk.
+    pub async fn nodes(&self) -> Result<Vec<Node<'_>>> {
+        let (stage, (on_postgres, postgres)) = (&self.builds[0].stage, &self.on_postgres);
+        let mut nodes = Vec::new();
+        for (name, lnd, postgres) in
+            [("LND on its disk", &self.on_disk, None), ("LND on Postgres", on_postgres, Some(postgres))]
+        {
+            nodes.push(Node::new(name, stage, rest(&**lnd)?, vec![&lnd.daemon().process], postgres).await?);
+        }
+        for Build { name, gateway, stage } in &self.builds {
+            let programs = vec![stage.leader().await?.0.process(), stage.signer().process(), gateway.process()];
+            let rest = Rest::with_role(gateway, "spend", &[])?;
+            nodes.push(Node::new(name, stage, rest, programs, Some(stage.postgres())).await?);
+        }
+        Ok(nodes)
+    }
+}
+
+impl<'a> Node<'a> {
+    async fn new(
+        name: &'a str,
+        stage: &'a Stage,
+        node: Rest,
+        programs: Vec<&'a Process>,
+        postgres: Option<&'a Postgres>,
+    ) -> Result<Self> {
+        fill(stage, &node).await?;
+        let (postgres, hub) = (postgres.map(Postgres::process), &stage.peer.daemon().process);
+        Ok(Self { name, rest: node, hub: rest(&*stage.peer)?, measured: Measured { programs, postgres, hub } })
+    }
+}
+
+/// Our node with a channel from the hub, and all that `holdfast init` turns on. The node key is in the signer's memory, as
+/// with every backend but PKCS#11.
+pub async fn start(programs: Programs) -> Result<(Stage, Gateway)> {
+    Kind::Lnd.program()?;
+    let builder = Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[]);
+    let scene = Scene::install(builder, programs).await?;
+    scene.create_keys().await?;
+    scene.start_holdfast().await?;
+    let hub = Kind::Lnd.create(&scene, "hub").await?;
+    hub.daemon().configure(TUNED)?;
+    let stage = Stage::with(Kind::Lnd, scene, hub).await?;
+    stage.open(Side::Theirs).await?;
+    let gateway = stage.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\n").await?;
+    Ok((stage, gateway))
+}
+
+/// Moves half of the hub's channel to this node.
+pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
+    let hub = rest(&*stage.peer)?;
+    stage
+        .until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await.map_err(unanswered), |_| true)
+        .await?;
+    // The payer reports success before the payee can spend the money.
+    stage.until("a payment back", async || pay(node, &hub, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await
+}
+
+/// The time from asking for the invoice until the payer reports success.
+pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
+    let began = Instant::now();
+    let invoice = to.ok("POST /v1/invoices", json!({ "value_msat": amount_msat })).await?;
+    let request =
+        json!({ "payment_request": invoice["payment_request"], "timeout_seconds": 60, "no_inflight_updates": true });
+    let answer: Value = from.ok("POST /v2/router/send", request).await?;
+    ensure!(answer["result"]["status"] == "SUCCEEDED", "{answer}");
+    Ok(began.elapsed())
+}
+
+/// An LND with a channel from the hub.
+async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>> {
+    let lnd = Kind::Lnd.create(stage, name).await?;
+    lnd.daemon().configure(&format!("{TUNED}{settings}"))?;
+    let id = peer::start(&*lnd).await?.node_id;
+    stage.peer.connect(&id, &lnd.daemon().address())?;
+    stage.until("the hub to open a channel", async || stage.peer.open(&id, CAPACITY_SAT, false), |()| true).await?;
+    stage.funding_of(&*lnd).await?;
+    stage.mine(6).await?;
+    stage.until("LND's channel", async || lnd.channels(), |all| all.iter().any(|it| it.usable)).await?;
+    Ok(lnd)
+}
+
+pub fn rest(lnd: &dyn Peer) -> Result<Rest> {
+    let settings = fs::read_to_string(lnd.daemon().home.join("lnd.conf"))?;
+    Rest::plain(settings.lines().find_map(|line| line.strip_prefix("restlisten=")).context("LND has no REST port")?)
+}
