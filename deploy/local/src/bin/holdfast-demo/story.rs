@@ -66,13 +66,15 @@ pub async fn tell(deployment: &Deployment, seconds: u64) -> Result<()> {
     let mut watched = Watched::default();
     watched.watch(&mut payments, Duration::from_secs(seconds)).await?;
 
+    // Nothing starts a replica again while the story lasts.
+    deployment.explain(deployment.standby().await)?;
     let (leader, _) = deployment.leader().await?;
     let (name, term) = (leader.name().to_owned(), deployment.info().await?.term);
     let wall = SystemTime::now();
     let killed = Instant::now();
     leader.kill()?;
     say(&format!("kill -9 {name}, the leader of term {term}, while payments flow"));
-    watched.watch_until_settled_after(&mut payments, killed).await?;
+    deployment.explain(watched.watch_until_settled_after(&mut payments, killed).await)?;
     watched.watch(&mut payments, Duration::from_secs(seconds)).await?;
     let takeover = deployment.leader().await?;
     say(&format!("{} leads, and payments continue", takeover.0.name()));
