@@ -103,9 +103,11 @@ async fn a_taproot_deposit_during_a_rollback_is_found_after_it() {
     let folder = tempfile::tempdir().unwrap();
     let installed = Programs::in_folder(folder.path());
     install(&new.signer, &installed.signer);
-    install_node(&new, &installed);
+    // The release's `init` writes the configuration, because the release refuses newer keys.
+    install_node(&old, &installed);
     let builder = as_released().replicas(1).counterparties(&[]).durable(false);
     let scene = Scene::install(builder, installed.clone()).await.unwrap();
+    install_node(&new, &installed);
     crate::upgrades::configure_as_released(&scene);
     scene.create_keys().await.unwrap();
     scene.start_holdfast().await.unwrap();
