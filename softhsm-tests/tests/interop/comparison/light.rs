@@ -14,8 +14,9 @@ use super::{
 use crate::stage::setting;
 
 /// Payments in flight, and how many each of those lanes makes in a round. The hub's database waits 10 ms for more writes, several
-/// times in each payment. So with 24 in flight the hub sets the pace, and only the last load keeps the cores busy.
-const LOADS: [(usize, usize); 3] = [(1, 20), (24, 6), (96, 3)];
+/// times in each payment. So with 24 in flight, the cores are often idle. The last load comes closer to their limit, and
+/// still fits the 64 slots of our channel.
+const LOADS: [(usize, usize); 3] = [(1, 20), (24, 6), (48, 4)];
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a benchmark: run `make bench ONLY=light`"]
