@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Context, Result};
 use futures::future::try_join_all;
 use holdfast_softhsm_tests::rest::Rest;
 
@@ -29,8 +29,9 @@ async fn beside_lnd() -> Result<()> {
         let mut sums = vec![<[Sums; 2]>::default(); nodes.len()];
         for _ in 0..rounds {
             for (node, [received, sent]) in nodes.iter().zip(&mut sums) {
-                received.add(&node.measured, round(&node.hub, &node.rest, load)).await?;
-                sent.add(&node.measured, round(&node.rest, &node.hub, load)).await?;
+                for (sums, from, to) in [(received, &node.hub, &node.rest), (sent, &node.rest, &node.hub)] {
+                    sums.add(&node.measured, round(from, to, load)).await.with_context(|| node.name.to_owned())?;
+                }
             }
         }
         println!("\n{} in flight | {} | {}", load.0, Sums::OF_NODE, Sums::OF_OTHERS);
