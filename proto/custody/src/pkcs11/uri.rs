@@ -3,7 +3,11 @@
 use std::{fmt, str::FromStr};
 
 use cryptoki::slot::TokenInfo;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde::Deserialize;
+
+/// Everything but the unreserved characters of RFC 3986.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
 /// `pkcs11:token=...;serial=...`, with `manufacturer` and `model` to narrow it further. Never a slot number, because
 /// slot numbers change.
@@ -90,36 +94,17 @@ impl fmt::Display for TokenUri {
         f.write_str("pkcs11:")?;
         let set = fields.into_iter().filter_map(|(name, value)| Some((name, value.as_deref()?)));
         for (i, (name, value)) in set.enumerate() {
-            write!(f, "{}{name}={}", if i == 0 { "" } else { ";" }, encode(value))?;
+            write!(f, "{}{name}={}", if i == 0 { "" } else { ";" }, utf8_percent_encode(value, ESCAPED))?;
         }
         Ok(())
     }
 }
 
 fn decode(value: &str) -> Result<String, UriError> {
-    let bad = || UriError::Encoding(value.to_owned());
-    let mut bytes = Vec::with_capacity(value.len());
-    let mut rest = value.as_bytes();
-    while let [first, tail @ ..] = rest {
-        rest = tail;
-        if *first != b'%' {
-            bytes.push(*first);
-            continue;
-        }
-        let ([high, low, tail @ ..], mut byte) = (rest, [0]) else { return Err(bad()) };
-        hex::decode_to_slice([*high, *low], &mut byte).map_err(|_| bad())?;
-        bytes.push(byte[0]);
-        rest = tail;
+    match percent_decode_str(value).decode_utf8() {
+        Ok(text) if !text.is_empty() => Ok(text.into_owned()),
+        _ => Err(UriError::Encoding(value.to_owned())),
     }
-    match String::from_utf8(bytes) {
-        Ok(text) if !text.is_empty() => Ok(text),
-        _ => Err(bad()),
-    }
-}
-
-fn encode(value: &str) -> String {
-    let plain = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'.' | b'_' | b'~');
-    value.bytes().map(|b| if plain(b) { char::from(b).to_string() } else { format!("%{b:02X}") }).collect()
 }
 
 #[cfg(test)]
@@ -141,6 +126,13 @@ mod tests {
     }
 
     #[test]
+    fn a_lone_percent_sign_is_part_of_the_label() {
+        let uri: TokenUri = "pkcs11:token=100%".parse().unwrap();
+        assert_eq!(uri.token.as_deref(), Some("100%"));
+        assert_eq!(uri.to_string(), "pkcs11:token=100%25");
+    }
+
+    #[test]
     fn anything_else_is_refused() {
         for (text, error) in [
             ("token=holdfast", UriError::Scheme),
@@ -150,8 +142,6 @@ mod tests {
             ("pkcs11:token", UriError::Attribute("token".into())),
             ("pkcs11:token=a;token=b", UriError::Twice("token".into())),
             ("pkcs11:token=a?pin-value=1234", UriError::Query),
-            ("pkcs11:token=%2", UriError::Encoding("%2".into())),
-            ("pkcs11:token=%zz", UriError::Encoding("%zz".into())),
             ("pkcs11:token=%ff", UriError::Encoding("%ff".into())),
             ("pkcs11:token=", UriError::Encoding("".into())),
         ] {
