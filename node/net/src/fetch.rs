@@ -19,7 +19,11 @@ use hyper_util::{
 };
 use rustls::ClientConfig;
 use serde::Deserialize;
-use tower::{BoxError, service_fn};
+use tower::{BoxError, Service, ServiceExt, service_fn};
+use tower_http::follow_redirect::{
+    FollowRedirect,
+    policy::{Action, Attempt, redirect_fn},
+};
 
 use crate::Outbound;
 
@@ -130,7 +134,7 @@ pub async fn fetch(
 }
 
 async fn get(outbound: Outbound, tls: Arc<ClientConfig>, url: &FetchUrl, limit: usize) -> Result<Bytes, BoxError> {
-    let response = request(outbound, tls, url.authority(), &url.to_string(), None).await?;
+    let response = client(outbound, tls).oneshot(request(&url.to_string(), None)?).await?;
     if response.status() != 200 {
         return Err(format!("the server answered {}", response.status()).into());
     }
@@ -146,36 +150,33 @@ pub async fn page(
     limit: usize,
     patience: Duration,
 ) -> Result<(u16, Bytes), String> {
+    let mut redirects = 0;
+    let policy = redirect_fn(move |attempt: &Attempt<'_>| -> Result<Action, BoxError> {
+        redirects += 1;
+        require_https(attempt.location())?;
+        if redirects > MOST_REDIRECTS { Err("too many redirects".into()) } else { Ok(Action::Follow) }
+    });
     let follow = async {
-        let mut url = url.to_owned();
-        for _ in 0..=MOST_REDIRECTS {
-            let uri: Uri = url.parse()?;
-            let host = uri.host().filter(|_| uri.scheme_str() == Some("https"));
-            let address =
-                format!("{}:{}", host.ok_or("it leads to a URL that is not https")?, uri.port_u16().unwrap_or(443));
-            let response = request(outbound.clone(), tls.clone(), address.clone(), &url, None).await?;
-            let location = response.headers().get(header::LOCATION).filter(|_| response.status().is_redirection());
-            url = match location.map(|location| location.to_str()).transpose()? {
-                Some(rest) if rest.starts_with("//") => format!("https:{rest}"),
-                Some(path) if path.starts_with('/') => format!("https://{address}{path}"),
-                Some(other) => other.to_owned(),
-                None => return Ok((response.status().as_u16(), body(response, limit).await?)),
-            };
-        }
-        Err::<_, BoxError>("too many redirects".into())
+        let request = request(url, None)?;
+        require_https(request.uri())?;
+        let response =
+            FollowRedirect::with_policy(client(outbound.clone(), tls.clone()), policy).oneshot(request).await?;
+        Ok::<_, BoxError>((response.status().as_u16(), body(response, limit).await?))
     };
     let answer = tokio::time::timeout(patience, follow).await.map_err(|_| format!("timed out after {patience:?}"))?;
     answer.map_err(|error| explain(&*error))
 }
 
+fn require_https(uri: &Uri) -> Result<(), BoxError> {
+    if uri.scheme_str() == Some("https") { Ok(()) } else { Err("it leads to a URL that is not https".into()) }
+}
+
 /// Calls a server of the operator's own, with or without TLS: a POST if there is `json`, and otherwise a GET.
 pub async fn call(url: &str, json: Option<String>, limit: usize, patience: Duration) -> Result<Bytes, String> {
     let call = async {
-        let uri: Uri = url.parse()?;
-        let is_tls = uri.scheme_str() == Some("https");
-        let port = uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 });
-        let address = format!("{}:{port}", uri.host().ok_or("the URL has no host")?);
-        let response = request(Outbound::default(), tls(is_tls, None)?, address, url, json).await?;
+        let request = request(url, json)?;
+        let tls = tls(request.uri().scheme_str() == Some("https"), None)?;
+        let response = client(Outbound::default(), tls).oneshot(request).await?;
         if !response.status().is_success() {
             return Err(format!("the server answered {}", response.status()).into());
         }
@@ -185,28 +186,28 @@ pub async fn call(url: &str, json: Option<String>, limit: usize, patience: Durat
     answer.map_err(|error: BoxError| explain(&*error))
 }
 
-async fn request(
+/// Dials the host of each request through `outbound`, and keeps no connection.
+fn client(
     outbound: Outbound,
     tls: Arc<ClientConfig>,
-    address: String,
-    url: &str,
-    json: Option<String>,
-) -> Result<Response<Incoming>, BoxError> {
-    let connect = service_fn(move |_: Uri| {
-        let (outbound, address) = (outbound.clone(), address.clone());
+) -> impl Service<Request<Full<Bytes>>, Response = Response<Incoming>, Error = BoxError, Future: Send> + Clone {
+    let connect = service_fn(move |uri: Uri| {
+        let port = uri.port_u16().unwrap_or(if uri.scheme_str() == Some("https") { 443 } else { 80 });
+        let address = format!("{}:{port}", uri.host().unwrap_or_default());
+        let outbound = outbound.clone();
         async move { outbound.connect(&address, "gossip").await.map(TokioIo::new) }
     });
-    let client =
-        Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(HttpsConnector::from((connect, tls)));
+    let connector = HttpsConnector::from((connect, tls));
+    Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector).map_err(BoxError::from)
+}
+
+fn request(url: &str, json: Option<String>) -> Result<Request<Full<Bytes>>, BoxError> {
     let request = match json {
         Some(_) => Request::post(url).header(header::CONTENT_TYPE, "application/json"),
         None => Request::get(url),
     };
-    let request =
-        request
-            .header(header::USER_AGENT, concat!("holdfast/", env!("CARGO_PKG_VERSION")))
-            .body(Full::<Bytes>::from(json.unwrap_or_default()))?;
-    Ok(client.request(request).await?)
+    let request = request.header(header::USER_AGENT, concat!("holdfast/", env!("CARGO_PKG_VERSION")));
+    Ok(request.body(Full::from(json.unwrap_or_default()))?)
 }
 
 async fn body(response: Response<Incoming>, limit: usize) -> Result<Bytes, BoxError> {

@@ -6,7 +6,7 @@ use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
 use holdfast_net::{
     Outbound,
-    fetch::{Source, fetch},
+    fetch::{Source, fetch, page, tls},
 };
 use rcgen::{ExtendedKeyUsagePurpose, KeyPair, SanType, date_time_ymd};
 use rustls::pki_types::PrivateKeyDer;
@@ -97,6 +97,30 @@ async fn a_bad_answer_is_refused() {
         let server = serve(root.issue(|_| ()), answer).await;
         let error = get("localhost", server, Some(ca_file.clone()), patience).await.unwrap_err();
         assert!(error.contains(says), "{says}: {error}");
+    }
+}
+
+#[tokio::test]
+async fn a_page_follows_three_redirects_and_only_to_https() {
+    let root = Authority::new("a root");
+    let (_folder, ca_file) = trusting(&[&root.certificate]);
+    let tls = tls(true, Some(&ca_file)).unwrap();
+    let redirect = async |to: &str| serve(root.issue(|_| ()), status(&format!("302 Found\r\nlocation: {to}"))).await;
+    let get = async |server| page(&Outbound::default(), &tls, &format!("https://{server}/a/b"), LIMIT, PATIENT).await;
+
+    let mut server = serve(root.issue(|_| ()), ok(b"hello")).await;
+    for scheme in ["https:", "", "https:"] {
+        server = redirect(&format!("{scheme}//{server}/x")).await;
+        assert_eq!(get(server).await.unwrap(), (200, "hello".into()));
+    }
+    // The relative address leads back to the same server.
+    for (to, says) in [
+        (format!("https://{server}/"), "too many redirects"),
+        ("next".into(), "too many redirects"),
+        (format!("http://{server}/"), "not https"),
+    ] {
+        let error = get(redirect(&to).await).await.unwrap_err();
+        assert!(error.contains(says), "{to}: {error}");
     }
 }
 
