@@ -19,10 +19,8 @@ pub struct SecretText(LockedBytes);
 impl SecretText {
     /// The text in the bytes of a file. [`CustodyError::Wrong`] says why there is none, without naming the file.
     pub fn decode(saved: &[u8]) -> Result<Self, CustodyError> {
-        let decode = |room: &mut [u8]| {
-            let length = file::decode(saved, room).and_then(|length| Ok(file::utf8(&room[..length])?.len()));
-            length.map_err(|error| CustodyError::Wrong(error.to_string()))
-        };
+        let decode =
+            |room: &mut [u8]| file::decode(saved, room).map_err(|error| CustodyError::Wrong(error.to_string()));
         LockedBytes::new(file::room_for(saved), decode).map(Self)
     }
 
@@ -74,7 +72,7 @@ fn line(saved: &[u8], path: &Path, what: &str) -> Result<Option<SecretText>, Cus
     // Spaces are part of the secret, even if it has nothing else.
     match (lines.next().unwrap_or(text), lines.next()) {
         ("", _) => Ok(None),
-        (line, None) if !line.contains(['\n', '\0']) => SecretText::joined(&[line]).map(Some),
+        (line, None) if !line.contains('\n') => SecretText::joined(&[line]).map(Some),
         _ => Err(wrong(path, what, "has more than one line")),
     }
 }
@@ -200,6 +198,7 @@ mod tests {
             (b"1\r\n", Some("1")),
             (b"\xef\xbb\xbf1\r\n\r\n", Some("1")),
             (b"\xff\xfe1\0\r\0\n\0", Some("1")),
+            (b"1\x002\x00", None),
             (b"\xef\xbb\xbf", None),
             (b" \n1 \n\t\n", Some("1 ")),
             (b"\n", None),

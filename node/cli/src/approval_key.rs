@@ -107,7 +107,7 @@ impl Token {
         };
         let read = |path: &Path| -> Attempt<AuthPin> {
             let pin = file::password(path).map_err(|error| format!("{}: {error}", path.display()))?;
-            Ok(AuthPin::from(file::utf8(&pin)?))
+            Ok(AuthPin::from(pin.as_str()))
         };
         let session = library.open_rw_session(slot)?;
         session.login(UserType::User, self.pin_file.as_deref().map(read).transpose()?.as_ref())?;

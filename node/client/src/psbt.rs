@@ -72,9 +72,9 @@ fn finalise(psbt: &mut Psbt, index: usize) -> Result<(), String> {
 
 fn from_text(saved: &[u8]) -> Option<Vec<u8>> {
     let text = file::decoded(saved).ok()?;
-    let json: Value = serde_json::from_slice(&text).unwrap_or_default();
+    let json: Value = serde_json::from_str(&text).unwrap_or_default();
     let inner = [&json["psbt"], &json["hex"], &json].into_iter().find_map(Value::as_str);
-    let digits: String = inner.or(str::from_utf8(&text).ok())?.split_whitespace().collect();
+    let digits: String = inner.unwrap_or(&text).split_whitespace().collect();
     hex::decode(&digits).ok().or_else(|| BASE64_STANDARD_NO_PAD.decode(digits.trim_end_matches('=')).ok())
 }
 

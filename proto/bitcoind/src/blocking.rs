@@ -48,7 +48,7 @@ impl Blocking {
     fn exchange<R: DeserializeOwned>(&self, patience: Duration, method: Method, request: Value) -> Result<R, Failure> {
         let file = self.login_file.display();
         let login = password(&self.login_file).map_err(|error| Failure::Away(format!("{file}: {error}")))?;
-        let login = http::login(login.trim_ascii_end())?;
+        let login = http::login(login.trim_ascii_end().as_bytes())?;
         let tls = trust::tls_skipping_unusable(self.url.is_tls(), self.ca_file.as_deref()).map_err(Failure::Away)?;
         let exchange = async {
             let response = Http::new(&self.url, None, tls, 0).post(login, request.to_string().into()).await;

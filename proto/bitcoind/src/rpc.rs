@@ -181,7 +181,7 @@ fn refused_login(auth: &BitcoindAuth) -> String {
 
 async fn read_secret(path: &Path) -> Result<Zeroizing<String>, Failure> {
     let owned = path.to_owned();
-    let read = move || file::utf8(&file::password(&owned)?).map(|text| Zeroizing::new(text.to_owned()));
+    let read = move || file::password(&owned);
     let text = tokio::task::spawn_blocking(read).await.map_err(|_| stopping())?;
     text.map_err(|error| Failure::Away(format!("cannot read {}: {error}", path.display())))
 }

@@ -1,4 +1,4 @@
-//! Text files read the same from any editor: UTF-8 or UTF-16, with or without a byte order mark, with any line ends.
+//! Text files read the same from any editor: UTF-8, or UTF-16 with a byte order mark, with any line ends.
 //!
 //! Any of them may hold a secret. So buffers erase themselves, and get their full capacity at once, because a growing
 //! one would leave copies in memory. A file that is too large or not text gives [`ErrorKind::InvalidData`].
@@ -10,6 +10,7 @@ use std::{
     path::Path,
 };
 
+use encoding_rs::UTF_8;
 use zeroize::Zeroizing;
 
 /// The most bytes in a passphrase, PIN, password, seed or share file.
@@ -36,12 +37,12 @@ fn exposes(mode: u32, owner: u32, group: u32) -> bool {
 
 /// Reads a file of at most `limit` bytes. Its lines end with `\n`.
 pub fn text(path: &Path, limit: usize) -> io::Result<Zeroizing<String>> {
-    Ok(Zeroizing::new(utf8(&read(File::open(path)?, limit)?)?.to_owned()))
+    decoded(&read(File::open(path)?, limit)?)
 }
 
-/// Reads a password without the line ends around it. It need not be UTF-8.
-pub fn password(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
-    Ok(Zeroizing::new(without_empty_lines(&read(File::open(path)?, SECRET)?).to_vec()))
+/// Reads a password without the line ends around it. Spaces may be part of it, so they stay.
+pub fn password(path: &Path) -> io::Result<Zeroizing<String>> {
+    Ok(Zeroizing::new(text(path, SECRET)?.trim_matches('\n').to_owned()))
 }
 
 /// Reads certificates or keys. Removes the indentation that they have if they were copied from a page.
@@ -51,10 +52,10 @@ pub fn pem(path: &Path) -> io::Result<Zeroizing<Vec<u8>>> {
 
 /// Like [`pem`], for a file that is open.
 pub fn pem_from(file: File) -> io::Result<Zeroizing<Vec<u8>>> {
-    let text = read(file, PEM)?;
+    let text = lossy(&read(file, PEM)?)?;
     let mut pem = Zeroizing::new(Vec::with_capacity(text.len() + 1));
-    for line in text.split_inclusive(|byte| *byte == b'\n') {
-        pem.extend_from_slice(line.trim_ascii());
+    for line in text.lines() {
+        pem.extend_from_slice(line.trim_ascii().as_bytes());
         pem.push(b'\n');
     }
     Ok(pem)
@@ -75,44 +76,67 @@ fn read(file: File, limit: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     if file.take(limit as u64 + 1).read_to_end(&mut saved)? > limit {
         return Err(too_large());
     }
-    decoded(&saved)
+    Ok(saved)
 }
 
 /// The text in the bytes of a file; see [`decode`].
-pub fn decoded(saved: &[u8]) -> io::Result<Zeroizing<Vec<u8>>> {
-    let mut text = Zeroizing::new(vec![0; room_for(saved)]);
-    let length = decode(saved, &mut text)?;
-    text.truncate(length);
-    Ok(text)
+pub fn decoded(saved: &[u8]) -> io::Result<Zeroizing<String>> {
+    to_string(saved, Malformed::Refuse)
 }
 
-/// How many bytes [`decode`] may write. Two bytes of UTF-16 make at most three of UTF-8.
+/// Like [`decoded`], for a file whose meaning lies in ASCII. Excel saves names in the system's code page, and they
+/// become replacement characters.
+pub fn lossy(saved: &[u8]) -> io::Result<Zeroizing<String>> {
+    to_string(saved, Malformed::Replace)
+}
+
+/// How many bytes [`decode`] may write.
 pub fn room_for(saved: &[u8]) -> usize {
-    saved.len() + saved.len() / 2
+    UTF_8.new_decoder().max_utf8_buffer_length(saved.len()).expect("files have a limit far below the address space")
 }
 
-/// Writes the text in `saved` into `room`, without byte order marks and with `\n` as line end. Returns its length. UTF-16
-/// becomes UTF-8, and other bytes stay as they are.
-///
-/// # Panics
-///
-/// If `room` is smaller than [`room_for`] says.
+/// Writes the text in `saved` into `room`, which may be locked memory, and must have the size that [`room_for`] says.
+/// Returns its length. The text is UTF-8, has no byte order marks, and its lines end with `\n`.
 pub fn decode(saved: &[u8], room: &mut [u8]) -> io::Result<usize> {
-    let length = match saved {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(invalid("is UTF-32: save it as UTF-8")),
-        // Text has no NUL, so one in the first character means UTF-16 without a mark.
-        [0xff, 0xfe, ..] | [1..=0xff, 0, ..] => from_utf16(saved, u16::from_le_bytes, room)?,
-        [0xfe, 0xff, ..] | [0, 1..=0xff, ..] => from_utf16(saved, u16::from_be_bytes, room)?,
-        _ => {
-            room[..saved.len()].copy_from_slice(saved);
-            saved.len()
-        }
-    };
+    decode_into(saved, room, Malformed::Refuse)
+}
+
+/// What to do with bytes that are not valid in the file's encoding.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Malformed {
+    Refuse,
+    Replace,
+}
+
+fn to_string(saved: &[u8], malformed: Malformed) -> io::Result<Zeroizing<String>> {
+    let mut room = Zeroizing::new(vec![0; room_for(saved)]);
+    let length = decode_into(saved, &mut room, malformed)?;
+    Ok(Zeroizing::new(as_text(&room[..length]).to_owned()))
+}
+
+fn decode_into(saved: &[u8], room: &mut [u8], malformed: Malformed) -> io::Result<usize> {
+    let (_, _, length, has_replaced) = UTF_8.new_decoder().decode_to_utf8(saved, room, true);
+    let length = normalise_lines(&mut room[..length]);
+    let is_refused = has_replaced && malformed == Malformed::Refuse;
+    // No text has a NUL. UTF-16 without a mark is full of them, and would make a wrong PIN, which locks a token.
+    let is_wrong = |c: char| c == '\0' || is_refused && c == char::REPLACEMENT_CHARACTER;
+    match as_text(&room[..length]).lines().position(|line| line.contains(is_wrong)) {
+        Some(index) => Err(invalid(format!("is not UTF-8 in line {}: save it as UTF-8", index + 1))),
+        None => Ok(length),
+    }
+}
+
+fn as_text(decoded: &[u8]) -> &str {
+    str::from_utf8(decoded).expect("the decoder writes UTF-8, and only whole characters were removed")
+}
+
+/// Ends each line with `\n`, in place, and returns the new length.
+fn normalise_lines(text: &mut [u8]) -> usize {
     let (mut next, mut written) = (0, 0);
-    while next < length {
+    while next < text.len() {
         // Files that were joined have a mark where each of them began.
-        let begins_line = written == 0 || room[written - 1] == b'\n';
-        let (taken, byte) = match &room[next..length] {
+        let begins_line = written == 0 || text[written - 1] == b'\n';
+        let (taken, byte) = match &text[next..] {
             rest if begins_line && rest.starts_with(MARK.as_bytes()) => (MARK.len(), None),
             [b'\r', b'\n', ..] => (2, Some(b'\n')),
             [b'\r', ..] => (1, Some(b'\n')),
@@ -120,37 +144,11 @@ pub fn decode(saved: &[u8], room: &mut [u8]) -> io::Result<usize> {
         };
         next += taken;
         if let Some(byte) = byte {
-            room[written] = byte;
+            text[written] = byte;
             written += 1;
         }
     }
-    Ok(written)
-}
-
-fn from_utf16(saved: &[u8], unit: fn([u8; 2]) -> u16, room: &mut [u8]) -> io::Result<usize> {
-    let damaged = || invalid("is neither UTF-8 nor UTF-16: save it as UTF-8");
-    let (pairs, []) = saved.as_chunks::<2>() else { return Err(damaged()) };
-    let mut length = 0;
-    for character in char::decode_utf16(pairs.iter().copied().map(unit)) {
-        length += character.map_err(|_| damaged())?.encode_utf8(&mut room[length..]).len();
-    }
-    Ok(length)
-}
-
-/// The error names the first line that is not UTF-8.
-pub fn utf8(text: &[u8]) -> io::Result<&str> {
-    str::from_utf8(text).map_err(|error| {
-        let line = text[..error.valid_up_to()].split(|byte| *byte == b'\n').count();
-        invalid(format!("is not UTF-8 in line {line}: save it as UTF-8"))
-    })
-}
-
-/// Removes the line ends at the start and the end of a decoded text. Spaces may be part of a secret, so they stay.
-pub fn without_empty_lines(mut text: &[u8]) -> &[u8] {
-    while let [b'\n', rest @ ..] | [rest @ .., b'\n'] = text {
-        text = rest;
-    }
-    text
+    written
 }
 
 fn invalid(why: impl Into<String>) -> io::Error {
@@ -185,14 +183,15 @@ mod tests {
         file
     }
 
-    /// `text` in every encoding, with every line end, with and without a mark.
+    /// `text` in each encoding that editors write, with every line end.
     fn forms(text: &str) -> Vec<NamedTempFile> {
         let mut forms = Vec::new();
-        for (mark, end) in ["", MARK].into_iter().flat_map(|mark| ["\n", "\r\n", "\r"].map(|end| (mark, end))) {
-            let text = format!("{mark}{}", text.replace('\n', end));
-            forms.push(saved(text.as_bytes()));
+        for end in ["\n", "\r\n", "\r"] {
+            let plain = text.replace('\n', end);
+            let marked = format!("{MARK}{plain}");
+            forms.extend([saved(plain.as_bytes()), saved(marked.as_bytes())]);
             for bytes in [u16::to_le_bytes, u16::to_be_bytes] {
-                forms.push(saved(&text.encode_utf16().flat_map(bytes).collect::<Vec<_>>()));
+                forms.push(saved(&marked.encode_utf16().flat_map(bytes).collect::<Vec<_>>()));
             }
         }
         forms
@@ -205,7 +204,7 @@ mod tests {
             assert_eq!(*text(form.path(), SECRET).unwrap(), original);
         }
         for form in forms("\n pass w\u{f6}rd \n\n") {
-            assert_eq!(*password(form.path()).unwrap(), " pass w\u{f6}rd ".as_bytes());
+            assert_eq!(*password(form.path()).unwrap(), " pass w\u{f6}rd ");
         }
         let longest = format!("{MARK}{}", "\u{65e5}".repeat(99));
         let utf16: Vec<u8> = longest.encode_utf16().flat_map(u16::to_le_bytes).collect();
@@ -215,21 +214,28 @@ mod tests {
     #[test]
     fn joined_and_indented_certificates_keep_every_line() {
         let joined = saved(b"\xef\xbb\xbfBEGIN\r\n  abc \r\nEND\r\n\xef\xbb\xbfBEGIN\n# caf\xe9\nEND");
-        assert_eq!(*pem(joined.path()).unwrap(), b"BEGIN\nabc\nEND\nBEGIN\n# caf\xe9\nEND\n");
+        assert_eq!(*pem(joined.path()).unwrap(), "BEGIN\nabc\nEND\nBEGIN\n# caf\u{fffd}\nEND\n".as_bytes());
     }
 
     #[test]
     fn other_encodings_are_named_and_not_guessed() {
-        for (bytes, says) in [
-            (&b"one\ncaf\xe9\n"[..], "not UTF-8 in line 2"),
-            (b"\xff\xfe\0\0a\0\0\0", "UTF-32"),
-            (b"\xff\xfea\0b", "neither"),
-            (b"\xff\xfe\0\xd8a\0", "neither"),
+        for (bytes, line) in [
+            (&b"one\rcaf\xe9\n"[..], 2),
+            (b"1\x002\x00", 1),
+            (b"\x001\x002", 1),
+            (b"\xff\xfe\0\0a\0\0\0", 1),
+            (b"\xff\xfea\0b", 1),
+            (b"\xff\xfe\0\xd8a\0", 1),
         ] {
-            let error = text(saved(bytes).path(), SECRET).unwrap_err();
-            assert!(error.kind() == ErrorKind::InvalidData && error.to_string().contains(says), "{error}");
+            let file = saved(bytes);
+            for error in [text(file.path(), SECRET).unwrap_err(), password(file.path()).unwrap_err()] {
+                assert_eq!(error.kind(), ErrorKind::InvalidData);
+                assert_eq!(error.to_string(), format!("is not UTF-8 in line {line}: save it as UTF-8"));
+            }
         }
-        assert_eq!(*password(saved(b"caf\xe9\n").path()).unwrap(), b"caf\xe9");
+        assert_eq!(*lossy(b"caf\xe9;1\r\n").unwrap(), "caf\u{fffd};1\n");
+        assert!(lossy(b"1\x002\x00").is_err());
+        assert_eq!(*decoded("\u{fffd}".as_bytes()).unwrap(), "\u{fffd}");
     }
 
     #[test]

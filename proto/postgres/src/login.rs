@@ -20,7 +20,8 @@ use crate::url::Url;
 
 pub(crate) fn password(config: &PgConfig) -> Result<Option<Zeroizing<Vec<u8>>>, Failure> {
     if let Some(path) = &config.password_file {
-        return file::password(path).map(Some).map_err(|error| unusable(config, "password_file", path, error));
+        let password = file::password(path).map_err(|error| unusable(config, "password_file", path, error))?;
+        return Ok(Some(Zeroizing::new(password.as_bytes().to_vec())));
     }
     let Some(path) = &config.url_file else { return Ok(None) };
     let url = file::text(path, file::SECRET).map_err(|error| error.to_string()).and_then(|text| Url::parse(&text));

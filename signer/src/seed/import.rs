@@ -115,7 +115,7 @@ fn parse_ldk_node(content: &[u8]) -> Result<Seed, String> {
 fn exactly<const N: usize>(content: &[u8]) -> Result<Zeroizing<[u8; N]>, String> {
     let mut bytes = Zeroizing::new([0; N]);
     let text = file::decoded(content).unwrap_or_default();
-    let text = text.trim_ascii();
+    let text = text.trim_ascii().as_bytes();
     // If all bytes are hexadecimal digits, they encode a shorter secret.
     if content.len() == N && !is_hex(content) {
         bytes.copy_from_slice(content);

@@ -180,5 +180,5 @@ fn read_preimage(given: String) -> Result<String, Failure> {
     let text = std::io::stdin().take(200).read_to_end(&mut saved).and_then(|_| holdfast_input::file::decoded(&saved));
     let text =
         text.map_err(|error| Failure::new(Exit::Io, format!("cannot read the preimage from standard input: {error}")))?;
-    Ok(String::from_utf8_lossy(&text).trim().to_owned())
+    Ok(text.trim().to_owned())
 }

@@ -27,8 +27,7 @@ impl Value {
             return Ok(Self { seed, network: None, node_id: None });
         }
         // Errors never quote the text, because it may be a mistyped seed.
-        let text = file::decoded(bytes).map_err(|_| FORMS)?;
-        Self::from_text(file::utf8(&text).map_err(|_| FORMS)?)
+        Self::from_text(&file::decoded(bytes).map_err(|_| FORMS)?)
     }
 
     /// A string secret is 64 hexadecimal digits, or a JSON document with at least the field `seed`.

@@ -188,7 +188,7 @@ impl<'a> Folders<'a> {
             (_, Some((user, path))) => {
                 let path = directory.join(path);
                 let password = file::password(&path).map_err(cannot_read(&path))?;
-                let login = Zeroizing::new([user, file::utf8(&password).map_err(cannot_read(&path))?].join(":"));
+                let login = Zeroizing::new([user, password.as_str()].join(":"));
                 self.add(host, "signer/bitcoind-login", &login);
                 "signer/bitcoind-login"
             }

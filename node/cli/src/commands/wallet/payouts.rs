@@ -31,7 +31,7 @@ fn text(path: &Path) -> io::Result<String> {
     if File::open(path)?.take(MOST_BYTES + 1).read_to_end(&mut saved)? as u64 > MOST_BYTES {
         return Err(io::Error::other(format!("is larger than {} MiB", MOST_BYTES >> 20)));
     }
-    Ok(String::from_utf8_lossy(&file::decoded(&saved)?).into_owned())
+    Ok(file::lossy(&saved)?.to_string())
 }
 
 fn parse(text: &str) -> Result<Vec<v1::Payout>, String> {

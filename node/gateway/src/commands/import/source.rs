@@ -143,8 +143,8 @@ fn read_macaroon(path: &Path) -> Result<AsciiMetadataValue, BoxError> {
         return Err("it is too large for a macaroon".into());
     }
     let bytes = Zeroizing::new(std::fs::read(path)?);
-    let text = file::decoded(&bytes).ok().filter(|text| text.trim_ascii().iter().all(u8::is_ascii_hexdigit));
-    let text = text.unwrap_or_else(|| Zeroizing::new(hex::encode(&*bytes).into_bytes()));
+    let text = file::decoded(&bytes).ok().filter(|text| text.trim_ascii().chars().all(|c| c.is_ascii_hexdigit()));
+    let text = text.unwrap_or_else(|| Zeroizing::new(hex::encode(&*bytes)));
     let mut value = AsciiMetadataValue::try_from(text.trim_ascii())?;
     value.set_sensitive(true);
     Ok(value)
