@@ -21,7 +21,7 @@ pub struct Once {
 }
 
 impl Once {
-    /// Like [`Self::key`], but refuses an empty key, which the commands of earlier releases take for none.
+    /// Like [`Self::key`], but refuses an empty key, which that takes for none.
     pub fn nonempty_key(self) -> Result<Key, Failure> {
         if self.idempotency_key.as_deref() == Some("") {
             return Err(Failure::new(Exit::Usage, "--idempotency-key is empty").hint("give a key, or omit the option"));

@@ -9,7 +9,6 @@ mod cluster;
 mod commands;
 mod confirm;
 mod failure;
-mod former;
 mod help;
 mod idempotency;
 mod lookup;
@@ -45,8 +44,7 @@ use output::Output;
 use settings::Settings;
 
 fn main() -> ExitCode {
-    let line = former::Line::translate(std::env::args_os());
-    let args = match line.parse() {
+    let args = match help::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(args) => args,
         Err(error) if error.use_stderr() && wants_json() => {
             let text = without_secrets(&error).unwrap_or_else(|| error.to_string());
@@ -65,10 +63,7 @@ fn main() -> ExitCode {
         Err(error) => return report(&Failure::new(Exit::Software, format!("cannot start the runtime: {error}")), json),
     };
     match runtime.block_on(run(args)) {
-        Ok(mut output) => {
-            line.answer(&mut output.json);
-            print(&output, json)
-        }
+        Ok(output) => print(&output, json),
         Err(failure) => report(&failure, json),
     }
 }

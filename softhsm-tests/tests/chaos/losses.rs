@@ -153,7 +153,7 @@ impl Round<'_> {
         })
         .await?;
         scene.bob().halt().await?;
-        answer(scene.begin(&["settle", "--preimage", &hex::encode(preimage)])?)?;
+        answer(scene.begin(&["invoice", "settle", "--preimage", &hex::encode(preimage)])?)?;
         Ok(PaymentHash(hash))
     }
 

@@ -153,7 +153,7 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     scene.bob().pay(text(&made["invoice"])).await?;
     while shop.events.data().await?["event"]["kind"] != "EVENT_KIND_PAYMENT_HELD" {}
     scene.bob().halt().await?;
-    scene.ok(&["settle", "--preimage", &preimage]);
+    scene.ok(&["invoice", "settle", "--preimage", &preimage]);
 
     let other = scene.invoice(2_000_000, "on time").await?;
     scene.settle(scene.alice(), &other.invoice).await?;

@@ -85,9 +85,8 @@ impl Command {
                     amount_msat: amount.msat,
                     max_fee_msat: max_fee.map(|fee| fee.msat),
                     max_hops: Some(max_hops),
-                    // Older replicas have lower limits.
-                    max_cltv_delta: Some(max_cltv_delta).filter(|blocks| *blocks < 2016),
-                    max_parts: Some(max_parts).filter(|parts| *parts < 32),
+                    max_cltv_delta: Some(max_cltv_delta),
+                    max_parts: Some(max_parts),
                     invoice: String::new(),
                 };
                 find_route(cluster, request).await

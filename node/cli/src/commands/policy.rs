@@ -82,12 +82,12 @@ impl Command {
     }
 }
 
-/// An older signer has no bound. If it is running, it takes a policy for damage, and then counts no fees.
+/// A signer of version 0.8 may run without a bound, and then cannot enforce a policy.
 async fn must_have_bounds(signers: &Signers) -> Result<(), Failure> {
     for (endpoint, status) in signers.statuses().await {
         if status.is_ok_and(|status| status.loss.is_none_or(|loss| loss.bound_sat.is_none())) {
             return Err(Failure::new(Exit::Config, format!("signer {endpoint} has no loss bound"))
-                .hint("upgrade every signer, and set rules.max_daily_loss_sat: docs/how-to/limits.md"));
+                .hint("upgrade every signer first"));
         }
     }
     Ok(())

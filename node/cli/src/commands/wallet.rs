@@ -340,9 +340,6 @@ impl NewAddress {
         let request = v1::NewAddressRequest { idempotency_key: key.to_string(), taproot: self.taproot };
         let call = async |mut c: Client| c.new_address(request.clone()).await;
         let new = cluster.on_leader(Call::Quick(Some(&key)), call).await?;
-        if new.taproot != self.taproot {
-            return Err(Failure::new(Exit::Data, "the leader has no taproot addresses: upgrade the replicas"));
-        }
         Ok(Output::ok(shown::json(&new), new.address))
     }
 }

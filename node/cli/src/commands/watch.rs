@@ -12,7 +12,6 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::node::v1::{self, EventTopic};
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use tonic::Code;
 
 use crate::{
     cluster::{explain, explain_problem},
@@ -113,8 +112,6 @@ fn nobody_serves(lost: &BTreeMap<String, Problem>) -> Failure {
 /// Why a replica streams no events.
 fn why(endpoint: &str, problem: &Problem) -> String {
     match problem {
-        // A replica of an older release, in the middle of an upgrade.
-        Problem::Status(status) if status.code() == Code::Unimplemented => "its release does not support events".into(),
         Problem::Status(_) => explain_problem(endpoint, problem).message,
         _ => problem.to_string(),
     }
@@ -128,11 +125,7 @@ fn note(text: &str) {
 
 fn show(message: v1::WatchEventsResponse, json: bool, out: &mut impl Write) -> io::Result<()> {
     let line = match (message.event, json) {
-        (Some(event), true) => {
-            let mut json = as_json(&event);
-            crate::former::add_keys(&mut json);
-            json.to_string()
-        }
+        (Some(event), true) => as_json(&event).to_string(),
         (Some(event), false) => as_text(&event),
         // Tells programs where to continue if they are stopped before the first event.
         (None, true) => json!({ "cursor": message.cursor }).to_string(),

@@ -14,8 +14,12 @@ fn with_channels(channels: Vec<v1::Channel>) -> Fake {
 async fn each_command_sends_the_id_that_a_name_stands_for() {
     let [id, payment_id, txid] = ["ab", "cd", "ef"].map(|digits| digits.repeat(32));
     let outpoint = format!("{txid}:2");
-    let named =
-        v1::Channel { short_channel_id: "121x1x2".into(), funding_outpoint: outpoint.clone(), ..channel(id.clone()) };
+    let named = v1::Channel {
+        short_channel_id: "121x1x2".into(),
+        funding_outpoint: outpoint.clone(),
+        user_channel_id: txid[..32].into(),
+        ..channel(id.clone())
+    };
     let payments = vec![v1::Payment { payment_id: payment_id.clone(), ..Default::default() }];
     let fake = with_channels(vec![channel("11".repeat(32)), named])
         .answers("list_payments", &v1::ListPaymentsResponse { payments, ..Default::default() });
@@ -32,7 +36,7 @@ async fn each_command_sends_the_id_that_a_name_stands_for() {
             }
         }
     };
-    check(&["channel show"], &["121:1:2", "133040907026434", &outpoint, "abababababababab…"], &id).await;
+    check(&["channel show"], &["121:1:2", "133040907026434", &outpoint, &txid[..32], "abababababababab…"], &id).await;
     let commands = ["channel close", "channel set-policy", "forward list --channel", "pay -y lnbcrt1x --first-channel"];
     check(&commands, &["121x1x2"], &id).await;
     let commands = ["peer disconnect", "peer block", "graph show --node", "pay -y lnbcrt1x --last-node"];

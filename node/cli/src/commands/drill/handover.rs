@@ -67,7 +67,7 @@ async fn hand_over(cluster: &Cluster, from: &v1::GetInfoResponse) -> Result<v1::
 fn must_be_successor(from: &v1::GetInfoResponse, next: v1::GetInfoResponse) -> Result<v1::GetInfoResponse, String> {
     match next.replica != from.replica && next.term == from.term + 1 {
         true => Ok(next),
-        false => Err(format!("no standby kept the lead, and now {} has it: see `holdfast leader`", next.replica)),
+        false => Err(format!("no standby kept the lead, and now {} has it: see `holdfast leader show`", next.replica)),
     }
 }
 

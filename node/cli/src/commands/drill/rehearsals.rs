@@ -39,7 +39,7 @@ pub async fn of_signer(signers: &Signers, endpoint: &str, node_id: &str, report:
         let ask = signers.on_one(endpoint, RehearseRequest {}, async |mut c, it| c.rehearse(it).await);
         ask.await.map_err(|error| match error {
             Error::Refused { why, .. } => why,
-            error => format!("{error}; it needs version 0.5"),
+            error => error.to_string(),
         })?;
         let ended = async || {
             let setup = info().await?.setup.unwrap_or_default();
@@ -74,7 +74,7 @@ pub async fn of_replicas(cluster: &Cluster, report: &mut Report) -> Result<Vec<S
     let mut judge = |answer: &DiagnoseResponse, began: Instant, report: &mut Report| {
         let subject = format!("replica {}", answer.replica);
         let own = answer.rehearsals.iter().find(|it| it.subject == subject);
-        let result = own.ok_or_else(|| "it needs version 0.5".to_owned());
+        let result = own.ok_or_else(|| "it reports no rehearsal of its own".to_owned());
         let result = result.and_then(|own| verdict(&own.name, &own.problem));
         report.add(own.map_or("replica", |own| &own.name), &subject, began, result);
         for outage in answer.findings.iter().filter(|it| is_broken(it)) {
