@@ -7,7 +7,7 @@ use std::{
 
 use holdfast_ops::outage::Outage;
 use holdfast_proto::front::v1::{self, follow_response::Kind};
-use holdfast_wire::link::{Call, Link, TWIN};
+use holdfast_wire::link::{Call, Link};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 
@@ -23,7 +23,7 @@ pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>, gone: Cancellation
     while !gone.is_cancelled() {
         let mut call = link.follow();
         let response = gone.run_until_cancelled(call.receive()).await.flatten().unwrap_or_default();
-        let is_twin = is_twin(&response);
+        let is_twin = response.twin();
         let refused = match response.kind {
             Some(Kind::Leading(leading)) if leading.only_tor && !shared.outbound.is_only_tor() => {
                 Some("the node dials only through Tor: copy [tor] from node.toml to this front".into())
@@ -52,10 +52,6 @@ pub async fn follow(shared: Arc<Shared>, link: Arc<dyn Link>, gone: Cancellation
             _ => {}
         }
     }
-}
-
-fn is_twin(response: &v1::FollowResponse) -> bool {
-    response.twin.unwrap_or_else(|| matches!(&response.kind, Some(Kind::Refused(why)) if why.starts_with(TWIN)))
 }
 
 async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowRequest, v1::FollowResponse>) {
@@ -89,17 +85,5 @@ async fn obey(shared: &Arc<Shared>, leader: &Leader, call: &mut Call<v1::FollowR
     tokio::select! {
         () = dial => {}
         ((), ()) = futures::future::join(gossip, report) => {}
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_text_marks_a_twin_only_if_an_earlier_release_has_sent_it() {
-        let is = |why: &str, twin| is_twin(&v1::FollowResponse { kind: Some(Kind::Refused(why.into())), twin });
-        assert!(is("other words", Some(true)) && !is(TWIN, Some(false)));
-        assert!(is("another front is connected as one", None) && !is("other words", None));
     }
 }

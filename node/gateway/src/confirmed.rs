@@ -1,7 +1,7 @@
 //! Holds back the event of a payment to us until it has its receipt.
 //!
-//! The leader normally writes such an event only with the receipt: see [`demand_receipts`]. A leader of version 0.5 does not,
-//! and a compromised one may not. Later events then overtake the one that is overdue. The cursor stays before it: a
+//! The leader normally writes such an event only with the receipt: see [`demand_receipts`]. A compromised leader
+//! may not. Later events then overtake the one that is overdue. The cursor stays before it: a
 //! subscriber that starts again gets some events twice, and misses none.
 
 use std::{collections::HashSet, mem, sync::Arc, time::Duration};

@@ -114,7 +114,7 @@ impl Call {
             .await
     }
 
-    /// The closed channels that may still change. An older leader adds all others.
+    /// The closed channels that may still change.
     pub async fn watched_closed_channels(&self) -> Result<Vec<v1::Channel>, Status> {
         let request = v1::ListChannelsRequest { closed: true, only_watched: true, ..Default::default() };
         ask_all!(self.quickly(), list_channels, channels, request).await

@@ -130,7 +130,7 @@ impl Scoped<'_> {
         let scope = self.scope.to_string();
         match method {
             "GetPayment" => self.payment(decode(request)?).await.map(|it| encode(&it)),
-            // The filter in the request only saves work: an older leader ignores it.
+            // The filter in the request only saves work: the records of the owners decide.
             "ListPayments" => {
                 let request = encode(&v1::ListPaymentsRequest { scope, ..decode(request)? });
                 list!(request, ListPaymentsResponse.payments, |it| Some(payment(it)))
@@ -149,8 +149,8 @@ impl Scoped<'_> {
                 list.withdrawals.retain(|it| is_of(self.scope, it));
                 Ok(encode(&list))
             }
-            // Its key has got the scope's prefix.
-            "CancelWithdrawal" => self.call.unscoped(method, request).await,
+            // Their keys have got the scope's prefix.
+            "CancelWithdrawal" | "NewAddress" => self.call.unscoped(method, request).await,
             "ListTransactions" => {
                 let mut list: v1::ListTransactionsResponse = decode(self.call.unscoped(method, request).await?)?;
                 self.hide_labels(&mut list.transactions, |it| (it.txid.as_str(), &mut it.label)).await?;
@@ -165,12 +165,6 @@ impl Scoped<'_> {
                 let payment_hashes =
                     self.owned(OwnedKind::Invoice, decode::<v1::GetReceiptsRequest>(request)?.payment_hashes).await?;
                 self.call.unscoped(method, encode(&v1::GetReceiptsRequest { payment_hashes })).await
-            }
-            "NewAddress" => {
-                let new: v1::WalletAddress = decode(self.call.unscoped(method, request).await?)?;
-                // An older leader records no owner, and the client would never hear of its deposit.
-                let unowned = || Status::unavailable("the leader has changed: repeat the call");
-                self.owns(address(&new.address)).await?.then(|| encode(&new)).ok_or_else(unowned)
             }
             _ => {
                 if !OPEN.contains(&method) {
@@ -265,12 +259,8 @@ impl Scoped<'_> {
 
     async fn owned(&self, kind: OwnedKind, ids: Vec<String>) -> Result<Vec<String>, Status> {
         let request = v1::FilterOwnedRequest { scope: self.scope.to_string(), kind: kind.into(), ids };
-        match self.call.quickly().unscoped("FilterOwned", encode(&request)).await {
-            Err(status) if status.code() == Code::Unimplemented => {
-                Err(Status::unavailable("the leader's release knows no scopes: upgrade the replicas"))
-            }
-            answer => Ok(decode::<v1::FilterOwnedResponse>(answer?)?.ids),
-        }
+        let answer = self.call.quickly().unscoped("FilterOwned", encode(&request)).await?;
+        Ok(decode::<v1::FilterOwnedResponse>(answer)?.ids)
     }
 
     fn unknown(&self) -> Status {

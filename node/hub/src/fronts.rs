@@ -14,7 +14,7 @@ use holdfast_net::Instance;
 use holdfast_proto::front::v1::{self, follow_response::Kind};
 use holdfast_wire::{
     bolt8::{Initiator, Keypair},
-    link::{Call, TWIN},
+    link::Call,
 };
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
@@ -169,7 +169,10 @@ impl State {
         if self.cut.contains(certificate) {
             return refuse(is_cut(name), false);
         } else if self.following.contains_key(name) {
-            let why = format!("{TWIN} {name}: give each a certificate of its own, or set instance so that they differ");
+            let why = format!(
+                "another front is connected as {name}: give each a certificate of its own, or set instance so that they \
+                 differ"
+            );
             return refuse(why, true);
         } else if group.len() >= MAX_INSTANCES {
             let why = format!("{MAX_INSTANCES} fronts share the certificate {certificate}: issue another one");

@@ -62,9 +62,6 @@ impl Replica {
                 if infos.iter().flatten().any(|info| info.accepted_losses > compared) {
                     end(&"an operator has accepted that the guard lost records: the next leader closes their channels");
                 }
-                if let Some(all_do) = infos.iter().flatten().map(|info| info.signs_taproot).min() {
-                    node.onchain.set_signs_taproot(all_do);
-                }
                 for copies in infos.iter().flatten().filter_map(|info| info.old_copies) {
                     node.restore().saw_old_copies(copies);
                 }

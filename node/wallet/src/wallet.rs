@@ -3,7 +3,7 @@
 use std::{
     cell::LazyCell,
     collections::{BTreeSet, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, atomic::AtomicBool},
+    sync::{Arc, Mutex, MutexGuard},
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -48,7 +48,6 @@ pub struct Wallet {
     tell: Option<Box<TellDeposit>>,
     pub(crate) tell_unknown: Option<Box<TellUnknownPayment>>,
     pub(crate) lookahead: Mutex<Lookahead>,
-    pub(crate) signs_taproot: Arc<AtomicBool>,
 }
 
 /// How many addresses of each keychain the signer knows without being told.
@@ -79,15 +78,10 @@ impl Inner {
             || coin.chain_position.confirmation_height_upper_bound().is_some_and(is_deep)
     }
 
-    pub(crate) fn can_sign(&self, coin: &LocalOutput) -> bool {
-        self.taproot.is_signed() || Form::of(&coin.txout) == Form::P2wpkh
-    }
-
     /// Whether a new transaction can spend the coin: it is confirmed or our own, and not promised.
     pub(crate) fn may_pay(&self, coin: &LocalOutput) -> bool {
         (coin.chain_position.is_confirmed() || coin.keychain == KeychainKind::Internal)
             && self.is_mature(coin)
-            && self.can_sign(coin)
             && !self.wallet.is_outpoint_locked(coin.outpoint)
     }
 
@@ -210,8 +204,6 @@ pub enum WalletError {
          next block has confirmed that withdrawal"
     )]
     WithdrawalChange,
-    #[error("a signer is of an earlier release, and could not spend from a taproot address: upgrade all signers first")]
-    OldSigner,
     #[error("the chain was reorganised at height {0}: try again")]
     Reorganised(u32),
     #[error("the settled transaction {0} is damaged: restore its row in holdfast.settled_transactions from a backup")]
@@ -261,8 +253,7 @@ impl Wallet {
             }
         };
         let (reservations, deposits) = (Reservations::load(loaded)?, DepositTracker::new(1));
-        let signs_taproot = Arc::new(AtomicBool::new(false));
-        let taproot = Taproot::load(loaded, &wallet.latest_checkpoint(), signs_taproot.clone());
+        let taproot = Taproot::load(loaded, &wallet.latest_checkpoint());
         let inner = Mutex::new(Inner {
             wallet,
             records,
@@ -273,7 +264,7 @@ impl Wallet {
             contested: load_contested(loaded),
             unlisted: HashMap::new(),
         });
-        let this = Self { inner, kv, tell: None, tell_unknown: None, lookahead: Mutex::default(), signs_taproot };
+        let this = Self { inner, kv, tell: None, tell_unknown: None, lookahead: Mutex::default() };
         this.record(&mut this.lock());
         Ok(this)
     }

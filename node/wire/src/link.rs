@@ -43,8 +43,6 @@ impl<Out, In> Call<Out, In> {
 
 /// The header with which a front tells itself apart from others that have the same certificate.
 pub const INSTANCE: &str = "holdfast-instance";
-/// How the refusal of a second `Follow` call under one name begins. Parts up to d57b3a5 have no other sign of it.
-pub const TWIN: &str = "another front is connected as";
 
 /// How much HTTP/2 may buffer for one call.
 pub const CALL_WINDOW: u32 = 64 << 10;

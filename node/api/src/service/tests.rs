@@ -47,7 +47,7 @@ async fn an_unreachable_peer_is_told_from_an_unavailable_node_whatever_the_text(
         let mut operator = fixture.client(Role::Operator, "o").await;
         let status = operator.connect_peer(v1::ConnectPeerRequest::default()).await.unwrap_err();
         assert_eq!((status.code(), node::is_peer_unavailable(&status)), (Code::Unavailable, is_peers));
-        assert_eq!(status.message() == "nobody answers", is_peers, "earlier gateways need the text unchanged");
+        assert_eq!(status.message() == "nobody answers", is_peers);
     }
 }
 

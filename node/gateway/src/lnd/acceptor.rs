@@ -11,7 +11,7 @@ use futures::StreamExt;
 use holdfast_client::v1;
 use holdfast_proto::node::Word;
 use tokio::time::sleep;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     convert::{bytes, unsigned},
@@ -64,7 +64,7 @@ pub async fn serve(call: Call, mut replies: Replies, answers: Answers) -> Result
         };
         let requests = match waiting {
             Ok(waiting) => waiting.requests,
-            Err(status) if is_certain(&status) || status.code() == Code::Unimplemented => return Err(status),
+            Err(status) if is_certain(&status) => return Err(status),
             Err(_) => {
                 sleep(POLL).await;
                 continue;

@@ -75,9 +75,6 @@ pub async fn history(
     while forwards.len() < most {
         period.page_size = i32::try_from(most - forwards.len()).unwrap_or(i32::MAX);
         let page = ask!(call, list_forwards, period.clone()).await?;
-        if !page.oldest_first {
-            return Err(Status::unimplemented("the leader is older than this gateway: upgrade the replicas"));
-        }
         forwards.extend(page.forwards);
         if page.next_page_token.is_empty() {
             break;

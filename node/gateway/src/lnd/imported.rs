@@ -14,7 +14,7 @@ use holdfast_client::v1::{
 };
 use holdfast_proto::node::{count, signed};
 use prost::Message;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::{
     convert::{bytes, timestamp, unsigned},
@@ -275,11 +275,7 @@ pub async fn ask<T: Listed>(call: &Call, query: v1::FindImportedRequest) -> Resu
         return Ok(Found::default());
     }
     let query = v1::FindImportedRequest { direction: T::DIRECTION.into(), ..query };
-    let found = match ask!(call.quickly(), find_imported, query).await {
-        // The leader is older than 0.5.
-        Err(status) if status.code() == Code::Unimplemented => return Ok(Found::default()),
-        found => found?,
-    };
+    let found = ask!(call.quickly(), find_imported, query).await?;
     let key = call.gateway.receiving.as_ref().map(|_| key(&call.gateway.access.key));
     let entries = found.records.into_iter().map(|record| open(record, key.as_ref())).collect::<Result<_, _>>()?;
     let v1::FindImportedResponse { last_index, last_settle_index, last_late_settle_index, payment_count, .. } = found;

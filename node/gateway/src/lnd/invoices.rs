@@ -189,8 +189,8 @@ async fn with_preimage(call: &Call, hash: &[u8]) -> Result<lnrpc::Invoice, Statu
     if invoice.state() == InvoiceState::Open && call.token.sees_preimages() {
         let preimage =
             match ask!(call, reveal_preimage, v1::RevealPreimageRequest { payment_hash: hex::encode(hash) }).await {
-                // The leader is of release d57b3a5, or this gateway may only read.
-                Err(status) if matches!(status.code(), Code::Unimplemented | Code::PermissionDenied) => vec![],
+                // This gateway may only read.
+                Err(status) if status.code() == Code::PermissionDenied => vec![],
                 revealed => bytes(&revealed?.preimage),
             };
         if sha256::Hash::hash(&preimage)[..] == *hash {

@@ -107,19 +107,13 @@ pub async fn set_status(
 
 /// The policy of one of our channels. The graph gets it only later, or never.
 pub fn own(channel: &v1::Channel) -> v1::GraphPolicy {
-    let agreed = channel.local_limits.unwrap_or_default();
-    let (min_htlc_msat, max_htlc_msat) = match channel.max_forward_msat {
-        // A leader of release d57b3a5 does not tell, and announces these.
-        0 => (agreed.min_htlc_msat, agreed.max_htlc_msat.min(channel.capacity_sat.saturating_mul(900))),
-        max_msat => (channel.min_forward_msat, max_msat),
-    };
     v1::GraphPolicy {
         enabled: !channel.disabled,
         base_fee_msat: channel.base_fee_msat,
         fee_ppm: channel.fee_ppm,
         cltv_delta: channel.cltv_delta,
-        min_htlc_msat,
-        max_htlc_msat,
+        min_htlc_msat: channel.min_forward_msat,
+        max_htlc_msat: channel.max_forward_msat,
         update_time: None,
     }
 }

@@ -81,9 +81,6 @@ pub async fn new_address(call: Call, request: lnrpc::NewAddressRequest) -> Resul
     };
     // Even for an unused one: the last address may have been given to a customer.
     let new = ask!(call, new_address, v1::NewAddressRequest { idempotency_key: new_key()?, taproot }).await?;
-    if new.taproot != taproot {
-        return Err(Status::unimplemented("the leader has no taproot addresses: upgrade the replicas"));
-    }
     Ok(lnrpc::NewAddressResponse { address: new.address })
 }
 
@@ -340,29 +337,12 @@ async fn select(
     loop {
         request.page_size = i32::try_from(most - all.len()).unwrap_or(i32::MAX);
         let page = ask!(call, list_transactions, request.clone()).await?;
-        if !page.filtered {
-            return Ok(select_from(read(call, request.from_height).await?, &request, most));
-        }
         all.extend(page.transactions);
         if page.next_page_token.is_empty() || all.len() >= most {
             return Ok(all);
         }
         request.page_token = page.next_page_token;
     }
-}
-
-/// Applies the filters that a leader of version 0.7 ignores to its whole list.
-fn select_from(
-    mut all: Vec<v1::Transaction>,
-    request: &v1::ListTransactionsRequest,
-    most: usize,
-) -> Vec<v1::Transaction> {
-    all.retain(|it| it.block_height.unwrap_or(i32::MAX) <= request.to_height.unwrap_or(i32::MAX));
-    all.retain(|it| request.txid.is_empty() || it.txid == request.txid);
-    if request.oldest_first {
-        all.reverse();
-    }
-    all.into_iter().skip(unsigned(request.skip_count)).take(most).collect()
 }
 
 fn confirmations(height: Option<i32>, tip: i32) -> i32 {
@@ -433,19 +413,6 @@ mod tests {
             told.note(&event);
             assert_eq!(told.news(all.to_vec()).into_iter().map(|it| it.txid).collect::<Vec<_>>(), expected);
         }
-    }
-
-    #[test]
-    fn the_gateway_filters_the_list_of_an_older_leader() {
-        let listed =
-            |(txid, block_height): (&str, _)| v1::Transaction { txid: txid.into(), block_height, ..Default::default() };
-        let all = [("d", None), ("c", Some(3)), ("b", Some(2)), ("a", Some(1))].map(listed);
-        let txids =
-            |request, most| String::from_iter(select_from(all.to_vec(), &request, most).into_iter().map(|it| it.txid));
-        let any = v1::ListTransactionsRequest::default;
-        assert_eq!(txids(v1::ListTransactionsRequest { to_height: Some(3), ..any() }, 2), "cb");
-        assert_eq!(txids(v1::ListTransactionsRequest { oldest_first: true, skip_count: 1, ..any() }, 9), "bcd");
-        assert_eq!(txids(v1::ListTransactionsRequest { txid: "b".into(), ..any() }, 1), "b");
     }
 
     #[test]

@@ -150,9 +150,9 @@ impl Calls {
         if order.is_empty() {
             return Ok(());
         }
-        // An empty probe says that nothing will be spent. Older signers reject it before they record the order.
+        // An empty probe says that nothing will be spent.
         match self.approve(order, Some(What::Probe(Vec::new()))).await {
-            // Repeating would not help: the signer is too old, or no longer accepts the order's author.
+            // Repeating would not help: the signer cannot read the order, or no longer accepts its author.
             Err(Error::Misuse { .. }) => Ok(()),
             Err(Error::Refused { rule, .. }) if rule == "order" => Ok(()),
             dropped => dropped,

@@ -66,7 +66,7 @@ impl Gateways {
         self.restore.failed();
     }
 
-    /// Call it before [`Self::admit`]. Gateways and leaders of release d57b3a5 leave reservations open.
+    /// Call it before [`Self::admit`]. Callers of [`Self::reserve`] may leave reservations open.
     pub async fn make_room(&self, call: &Submission) -> Result<(), Error> {
         let (Some(token), Some(Charge { limit_msat, msat })) = (&call.token, &call.charge) else { return Ok(()) };
         let left_msat = self.change_budget(token, |budget| budget.left_msat(*limit_msat))?;

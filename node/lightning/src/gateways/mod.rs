@@ -75,7 +75,7 @@ impl Gateways {
         }
     }
 
-    /// For gateways of release d57b3a5, like [`Self::settle`].
+    /// Reserves a part of a token's daily limit, for a client that spends without `Submit`. [`Self::settle`] ends that.
     pub async fn reserve(&self, request: v1::ReserveBudgetRequest) -> Result<v1::ReserveBudgetResponse, Error> {
         self.calls.must_run()?;
         let (token, reservation) = (name("token_id", &request.token_id)?, name("reservation", &request.reservation)?);

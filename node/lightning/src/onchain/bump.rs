@@ -82,9 +82,6 @@ impl Onchain {
             true => self.build_merge(txid, feerate).await?,
             false => self.build_bump(txid, feerate)?,
         };
-        if details.replaces.len() > 1 || self.is_merge(txid) {
-            self.signers_must_know_merges()?;
-        }
         // The newest transactions may still wait for the commit that has their owners, and allows their broadcast.
         self.calls.committed().await?;
         let is_package = match details.parent.and_then(|parent| self.wallet.transaction(parent)) {
@@ -159,14 +156,6 @@ impl Onchain {
             _ => None,
         };
         Ok((coins, SendDetails { parent, replaces, drains, ..Default::default() }))
-    }
-
-    /// An older signer would take the merged payments for new ones, and charge the allowance.
-    fn signers_must_know_merges(&self) -> Result<(), Error> {
-        match block_in_place(|| self.channels.keys.reads_creators())? {
-            true => Ok(()),
-            false => Err(Error::misuse("chain", "a signer is of an earlier release: upgrade all signers first")),
-        }
     }
 
     /// Returns the key prefixes of the scopes that own the `bumped` transactions, or any that those have merged.

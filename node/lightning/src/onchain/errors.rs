@@ -19,7 +19,6 @@ pub fn wallet_error(error: WalletError) -> Error {
         | WalletError::Build(_) => "amount_sat",
         WalletError::ReserveUnconfirmed { .. } => return Error::refused(RESERVE_UNCONFIRMED, error.to_string()),
         WalletError::Wasteful { .. } => return Error::refused(CHANGE_UNCONFIRMED, error.to_string()),
-        WalletError::OldSigner => "taproot",
         WalletError::Reorganised(_) => return Error::unavailable(error.to_string()),
         _ => return internal(error),
     };

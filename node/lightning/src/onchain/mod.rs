@@ -28,7 +28,7 @@ use holdfast_proto::{
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
-use self::{errors::wallet_error, labels::Kind, withdrawals::unknown::MempoolSearch};
+use self::{labels::Kind, withdrawals::unknown::MempoolSearch};
 use super::{
     calls::{
         Calls,
@@ -91,19 +91,19 @@ impl Onchain {
             return Err(Error::refused("address-gap", why));
         }
         let index = block_in_place(|| {
-            self.calls.queue().with_state(|_| -> Result<u32, Error> {
+            self.calls.queue().with_state(|_| {
                 let index = match form {
                     Form::P2wpkh => self.wallet.new_address().index,
-                    Form::Taproot => self.wallet.new_taproot_address().map_err(wallet_error)?.index,
+                    Form::Taproot => self.wallet.new_taproot_address().index,
                 };
                 if let Some(key) = key {
                     let mut name = [0; 32];
                     name[..4].copy_from_slice(&index.to_be_bytes());
                     self.calls.queue().effect(key.stands_for(name));
                 }
-                Ok(index)
+                index
             })
-        })?;
+        });
         self.calls.committed().await?;
         Ok(index)
     }
@@ -195,11 +195,6 @@ impl Onchain {
             next_receive_index: count(next_receive),
             next_change_index: count(next_change),
         }
-    }
-
-    /// Says whether all signers can spend taproot coins.
-    pub fn set_signs_taproot(&self, all_do: bool) {
-        self.wallet.set_signs_taproot(all_do);
     }
 }
 

@@ -226,7 +226,6 @@ impl Dialer {
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<(), Error> {
         let was_connected = self.is_connected(&node_id);
         let connected = self.hub.connect(node_id, address, DialReason::Peer).await;
-        // Gateways up to d57b3a5 recognise this text.
         connected.map_err(|why| Error::refused(PEER_UNREACHABLE, format!("peer {node_id} at {address}: {why}")))?;
         if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
             peer.last = Some(address.to_owned());

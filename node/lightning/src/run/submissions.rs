@@ -3,11 +3,7 @@
 use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
-    node::v1::{
-        self,
-        fence_request::{Failures, Subject},
-        submit_request::Call,
-    },
+    node::v1::{self, fence_request::Subject, submit_request::Call},
 };
 
 use super::LightningNode;
@@ -68,8 +64,7 @@ impl LightningNode {
         // Commits that the database has lost may have paid.
         self.admit().await?;
         let subject = match request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))? {
-            // Older gateways send this form.
-            Subject::Payments(false) => Subject::Failures(Failures {}),
+            Subject::Payments(false) => return Err(Error::misuse("payments", "is false: send `failures` instead")),
             subject => subject,
         };
         let is_on_chain = matches!(subject, Subject::Withdrawals(_));

@@ -137,7 +137,7 @@ impl LightningNode {
             // Before the rows of the blocks that the node has just caught up with.
             shared.queue.pending().effects.insert(0, Effect::CommitsLost);
             restore.note_undecided();
-        } else if payments.sending.keys.info().tells_outcomes {
+        } else {
             restore.begin_notes();
         }
         let events = Arc::new(Events {

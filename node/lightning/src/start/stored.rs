@@ -40,7 +40,6 @@ pub fn open_wallet(
     let info = keys.info();
     let descriptors = [&info.wallet_descriptor, &info.wallet_change_descriptor].map(String::as_str);
     let wallet = Wallet::take_over(options.warm, descriptors, *network, records, tip, kv.clone())?;
-    wallet.set_signs_taproot(info.signs_taproot);
     restore.watch_payments_after(wallet.best_block().height);
     let wallet = wallet.with_unknown_payments(unknown::reporter(kv.clone(), restore.clone()));
     let record = labels::deposit_recorder(queue, kv);

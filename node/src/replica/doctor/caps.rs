@@ -10,8 +10,7 @@ use holdfast_signer_client::v1::GetNodeInfoResponse as Info;
 use super::Answer;
 
 pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item = &'a str>) -> Vec<Finding> {
-    // An older signer lists no limits at all, so its caps are unknown.
-    let infos = || signers.iter().filter_map(|it| it.result.as_ref().ok()).filter(|info| !info.limits.is_empty());
+    let infos = || signers.iter().filter_map(|it| it.result.as_ref().ok());
     let mut all = Vec::new();
     if infos().any(|info| info.every_operator_may_order) {
         all.push(APPROVERS.found("signers", "they take the orders of every operator, whatever their role"));
@@ -67,7 +66,6 @@ mod tests {
         let ann = "operator-uncapped: operator ann";
         assert_eq!(found(Ok(signer(&["orders-by:gateway"]))), [ann]);
         assert_eq!(found(Ok(signer(&["daily-allowance"]))), [ann, "gateway-uncapped: operator gateway"]);
-        assert_eq!(found(Ok(signer(&[]))), [ann]);
         assert_eq!(found(Err("refused".into())), [ann]);
         let open = Info { every_operator_may_order: true, ..signer(&["orders-by:gateway"]) };
         assert_eq!(found(Ok(open)), ["approvers-unset: signers", ann]);

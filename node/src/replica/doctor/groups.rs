@@ -1,7 +1,6 @@
 //! Judges whether the replicas, the fronts and the gateways are each interchangeable.
 //!
-//! A difference is only a risk, because every rolling change passes through one. An older release shows no settings, and
-//! so differs from nothing.
+//! A difference is only a risk, because every rolling change passes through one.
 
 use std::{collections::BTreeMap, time::Instant};
 
@@ -156,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_front_hides_no_difference_between_the_others() {
+    fn a_front_without_settings_hides_no_difference_between_the_others() {
         let front = |name: &str, mode| (name.to_owned(), settings(&[("tor.mode", mode), ("replicas.timeout_ms", 5)]));
         let fronts = [("a".to_owned(), Fingerprints::default()), front("b", 1), front("c", 2)];
         let found = judge_fronts(&fronts, &settings(&[("fronts.timeout_ms", 5)]));

@@ -82,7 +82,6 @@ impl Trends {
     }
 }
 
-/// An older signer reports nothing.
 pub(super) fn of_signers(signers: &[Answer<Info>]) -> Vec<Forecast> {
     let mut all = Vec::new();
     for Answer { subject, result, .. } in signers {
@@ -266,9 +265,9 @@ mod tests {
     }
 
     #[test]
-    fn an_older_or_silent_signer_has_no_forecast() {
-        let older = Info { setup: Some(Setup::default()), ..Default::default() };
-        assert_eq!(of_signers(&answers(vec![Ok(older), Ok(Info::default()), Err("refused".into())])), []);
+    fn a_signer_that_reports_no_growth_has_no_forecast() {
+        let unmeasured = Info { setup: Some(Setup::default()), ..Default::default() };
+        assert_eq!(of_signers(&answers(vec![Ok(unmeasured), Ok(Info::default()), Err("refused".into())])), []);
     }
 
     #[test]

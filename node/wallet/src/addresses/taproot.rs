@@ -1,13 +1,7 @@
-//! What taproot addresses need beside their scripts: a note of those that were given out, and care for earlier releases.
-//! Their signers cannot spend such coins, and their leaders overlook them in blocks.
+//! What taproot addresses need beside their scripts: a note of those that were given out, and a search of the blocks in
+//! which a leader of an earlier release has overlooked them.
 
-use std::{
-    collections::{BTreeSet, HashMap},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-};
+use std::collections::{BTreeSet, HashMap};
 
 use bdk_wallet::{
     AddressInfo,
@@ -19,7 +13,7 @@ use holdfast_model::{Deposit, KvKey};
 use crate::{
     addresses::scripts::Form,
     storage::records::{Kv, infallible},
-    wallet::{Inner, Wallet, WalletError},
+    wallet::{Inner, Wallet},
 };
 
 /// Has an empty record for each address, by index, and the record [`SEARCHED`].
@@ -29,12 +23,9 @@ const SEARCHED: &str = "searched";
 const REPORTED: &str = "taproot-blocks";
 
 impl Wallet {
-    /// A new receive address, if the signers can spend from it.
-    pub fn new_taproot_address(&self) -> Result<AddressInfo, WalletError> {
+    /// A new receive address.
+    pub fn new_taproot_address(&self) -> AddressInfo {
         let mut inner = self.lock();
-        if !inner.taproot.is_signed() {
-            return Err(WalletError::OldSigner);
-        }
         let (address, tip) = (inner.new_address(Form::Taproot), inner.wallet.latest_checkpoint());
         inner.taproot.given.insert(address.index);
         infallible(self.kv().write(NAMESPACE, "", &address.index.to_string(), Vec::new()));
@@ -42,12 +33,7 @@ impl Wallet {
             inner.taproot.store(self.kv(), tip.block_id());
         }
         self.record(&mut inner);
-        Ok(address)
-    }
-
-    /// Says whether all signers can spend taproot coins. Until they can, the wallet leaves those alone. Does not block.
-    pub fn set_signs_taproot(&self, all_do: bool) {
-        self.signs_taproot.store(all_do, Ordering::Relaxed);
+        address
     }
 
     /// The first block that only a leader of an earlier release has seen. [`Wallet::scan`] it, and ask again.
@@ -76,11 +62,10 @@ pub(crate) struct Taproot {
     pub given: BTreeSet<u32>,
     /// The height up to which all blocks were searched for them. `None` before the first address.
     searched: Option<u32>,
-    is_signed: Arc<AtomicBool>,
 }
 
 impl Taproot {
-    pub(crate) fn load(loaded: &HashMap<KvKey, Vec<u8>>, tip: &CheckPoint, is_signed: Arc<AtomicBool>) -> Self {
+    pub(crate) fn load(loaded: &HashMap<KvKey, Vec<u8>>, tip: &CheckPoint) -> Self {
         let records: Vec<_> = loaded.iter().filter(|(key, _)| key.primary == NAMESPACE).collect();
         let searched = records.iter().find(|(key, _)| key.key == SEARCHED).map(|(_, bytes)| {
             // Searching too many blocks only takes time.
@@ -90,11 +75,7 @@ impl Taproot {
                 false => block.height.saturating_sub(Deposit::WATCHED_BLOCKS),
             }
         });
-        Self { given: records.iter().filter_map(|(key, _)| key.key.parse().ok()).collect(), searched, is_signed }
-    }
-
-    pub(crate) fn is_signed(&self) -> bool {
-        self.is_signed.load(Ordering::Relaxed)
+        Self { given: records.iter().filter_map(|(key, _)| key.key.parse().ok()).collect(), searched }
     }
 
     pub(crate) fn has_overlooked(&self, height: u32) -> bool {

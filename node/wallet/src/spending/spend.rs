@@ -283,7 +283,6 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
             Some(_) if inner.wallet.is_outpoint_locked(*coin) => "is promised to a transaction that is not sent yet",
             Some(_) if inner.reservations.has(coin) => "pays for a channel's close",
             Some(found) if !inner.is_mature(found) => "is a block reward and matures only after a hundred blocks",
-            Some(found) if !inner.can_sign(found) => "is a taproot coin, which needs all signers upgraded",
             Some(found) if found.keychain == KeychainKind::External => {
                 "is not confirmed, and its sender may take it back"
             }

@@ -193,7 +193,6 @@ impl Copy<'_> {
 fn of_node(failure: holdfast_client::Failure) -> Failure {
     let status = failure.status();
     match status.code() {
-        Code::Unimplemented => (Exit::Unavailable, "the leader cannot import: upgrade the replicas to 0.5".into()),
         Code::InvalidArgument => (Exit::Data, format!("the node: {}; nothing has changed", status.message())),
         _ => (Exit::Unavailable, format!("the node: {}: run this command again", status.message())),
     }

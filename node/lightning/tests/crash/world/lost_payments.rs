@@ -267,21 +267,18 @@ fn p6_a_gateway_hears_of_a_failure_only_once_the_signers_would_notice_its_loss()
         async move { node.fence(v1::FenceRequest { subject: Some(subject) }).await.map(drop) }
     };
     let confirm = |world: &World| fence(world, Subject::Failures(Failures {}));
-    let confirm_in_older_form = |world: &World| fence(world, Subject::Payments(false));
     world.witness(confirm(&world)).unwrap();
     let unroutable = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("fails") };
     assert_eq!(world.keysend(unroutable.clone()).1, Some(Failed));
     for leader in ["the same", "the next"] {
         let (asked, read) = (ask(&world, unroutable.clone()), confirm(&world));
-        let read_in_older_form = confirm_in_older_form(&world);
         let first = async {
-            tokio::select! { it = asked => it, it = read => it, it = read_in_older_form => it }
+            tokio::select! { it = asked => it, it = read => it }
         };
         let early = world.call(async { tokio::time::timeout(Duration::from_millis(300), first).await });
         assert!(early.is_err(), "{leader} leader has answered: {early:?}");
         world.witness(ask(&world, unroutable.clone())).unwrap();
         world.call(confirm(&world)).unwrap();
-        world.call(confirm_in_older_form(&world)).unwrap();
         world.crash();
         world.quiesce();
     }

@@ -6,13 +6,11 @@ use super::*;
 use crate::Form;
 
 #[test]
-fn taproot_coins_pay_for_their_own_size_once_the_signers_can_spend_them() {
+fn taproot_coins_pay_for_their_own_size() {
     let kv = Arc::default();
     let wallet = open(&kv);
-    assert!(matches!(wallet.new_taproot_address(), Err(WalletError::OldSigner)));
-    wallet.set_signs_taproot(true);
     wallet.new_address();
-    let [paid, _] = [(); 2].map(|()| wallet.new_taproot_address().unwrap().script_pubkey());
+    let [paid, _] = [(); 2].map(|()| wallet.new_taproot_address().script_pubkey());
     let descriptor: ExtendedDescriptor = wallet.taproot_descriptor().parse().unwrap();
     assert_eq!(descriptor.at_derivation_index(1).unwrap().script_pubkey(), paid);
     mine(&wallet, vec![pay(paid, COIN, 1)]);
@@ -22,10 +20,8 @@ fn taproot_coins_pay_for_their_own_size_once_the_signers_can_spend_them() {
         crate::tests::all_addresses(&next, false).iter().map(|given| (given.form, given.received.to_sat())),
     );
     assert_eq!(listed, [(Form::Taproot, 0), (Form::Taproot, COIN), (Form::P2wpkh, 0)]);
-    let usable = || (next.balance().confirmed_sat, next.balance().spendable_sat, next.claim_coins().len());
-    assert_eq!((usable(), next.unpaid_in_a_row()), ((COIN, 0, 0), 1));
-    next.set_signs_taproot(true);
-    assert_eq!(usable(), (COIN, COIN, 1));
+    let usable = (next.balance().confirmed_sat, next.balance().spendable_sat, next.claim_coins().len());
+    assert_eq!((usable, next.unpaid_in_a_row()), ((COIN, COIN, 1), 1));
     assert_eq!(next.quote(&spend(amount(10_000), &[], 0)).unwrap().to_sat(), 2 * 130);
 }
 
@@ -35,8 +31,7 @@ fn blocks_that_only_an_earlier_release_has_seen_are_searched_again() {
     for first in [2, 1] {
         let kv = Arc::default();
         let wallet = open(&kv);
-        wallet.set_signs_taproot(true);
-        let deposit = pay(wallet.new_taproot_address().unwrap().script_pubkey(), COIN, 1);
+        let deposit = pay(wallet.new_taproot_address().script_pubkey(), COIN, 1);
         let genesis = wallet.best_block();
         mine(&wallet, vec![]);
         assert_eq!(open(&kv).overlooked_height(), None);
@@ -60,9 +55,8 @@ fn blocks_that_only_an_earlier_release_has_seen_are_searched_again() {
 fn an_overlooked_deposit_is_reported_although_an_earlier_release_stored_its_transaction() {
     let kv = Arc::default();
     let wallet = open(&kv);
-    wallet.set_signs_taproot(true);
     let mut both = pay(wallet.new_address().script_pubkey(), COIN, 1);
-    both.output.extend(pay(wallet.new_taproot_address().unwrap().script_pubkey(), 2 * COIN, 2).output);
+    both.output.extend(pay(wallet.new_taproot_address().script_pubkey(), 2 * COIN, 2).output);
     let missed = block(wallet.best_block().block_hash, 7, vec![both]);
     {
         let mut inner = wallet.lock();
@@ -82,8 +76,7 @@ fn an_overlooked_deposit_is_reported_although_an_earlier_release_stored_its_tran
 fn a_search_that_begins_before_a_fork_reports_no_deposit_again() {
     let kv = Arc::default();
     let wallet = open(&kv);
-    wallet.set_signs_taproot(true);
-    let deposit = pay(wallet.new_taproot_address().unwrap().script_pubkey(), COIN, 1);
+    let deposit = pay(wallet.new_taproot_address().script_pubkey(), COIN, 1);
     let seen = block(wallet.best_block().block_hash, 7, vec![deposit]);
     wallet.block_connected(&seen, 1);
     mine(&wallet, vec![]);
