@@ -23,7 +23,6 @@ impl NodeConfig {
             Copies::One => "one",
         });
         all.add_set("postgres.copies", copies);
-        all.add("commits.move_history", self.commits.move_history);
 
         all.add("wallet.reserve_fee_rate_sat_per_vb", wallet.reserve_fee_rate_sat_per_vb);
         all.add("wallet.reserve_htlcs_per_channel", wallet.reserve_htlcs_per_channel);
@@ -31,7 +30,6 @@ impl NodeConfig {
         all.add("wallet.deposit_confirmations", wallet.deposit_confirmations);
         all.add_set("wallet.consolidate_up_to_sat_per_vb", wallet.consolidate_up_to_sat_per_vb);
         all.add_set("wallet.ceiling_sat", wallet.ceiling_sat);
-        all.add("wallet.fund_from_withdrawal_change", wallet.fund_from_withdrawal_change);
 
         all.add("channels.min_capacity_sat", channels.min_capacity_sat);
         all.add("channels.max_capacity_sat", channels.max_capacity_sat);
@@ -44,7 +42,6 @@ impl NodeConfig {
         all.add("channels.max_forward_percent", channels.max_forward_percent);
         all.add("channels.accept_announced", channels.accept_announced);
         all.add("channels.accept_unannounced", channels.accept_unannounced);
-        all.add("channels.accept_without_anchors", channels.accept_without_anchors);
         all.add("channels.accept_unscreened", channels.accept_unscreened);
         all.add_set("channels.allowed_peers", &channels.allowed_peers);
         all.add_set("channels.zero_conf_peers", &channels.zero_conf_peers);

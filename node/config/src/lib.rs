@@ -9,7 +9,7 @@ use std::{
 use bitcoin::Network;
 use holdfast_api::Roles;
 use holdfast_chain::{BitcoindAuth, Endpoint};
-use holdfast_input::config::{self, Config, Document, TlsConfig};
+use holdfast_input::config::{self, Config, Document, RemovedSwitch, TlsConfig};
 pub use holdfast_input::config::{ConfigError, Fingerprints, sources};
 use holdfast_model::{Acceptance, RoutingPolicy};
 use holdfast_net::{HostPort, Instance, TorConfig};
@@ -76,6 +76,9 @@ pub struct NodeConfig {
     pub doctor: DoctorConfig,
     #[serde(default)]
     pub telemetry: TelemetryConfig,
+    /// A line for the log about each removed switch whose value the replica does not follow.
+    #[serde(skip)]
+    pub ignored: Vec<String>,
 }
 
 impl NodeConfig {
@@ -92,6 +95,15 @@ impl NodeConfig {
 impl Config for NodeConfig {
     const PREFIX: &str = "HOLDFAST_NODE";
     const DEFAULT_FILE: &str = "/etc/holdfast/node.toml";
+    const REMOVED: &[RemovedSwitch] = &[
+        RemovedSwitch { table: "channels", key: "accept_without_anchors", always: false },
+        RemovedSwitch { table: "commits", key: "move_history", always: true },
+        RemovedSwitch { table: "wallet", key: "fund_from_withdrawal_change", always: false },
+    ];
+
+    fn note_ignored(&mut self, lines: Vec<String>) {
+        self.ignored = lines;
+    }
 
     fn check(&self, document: &Document<'_>) -> Result<(), String> {
         self.fronts.check(document)
@@ -118,8 +130,6 @@ pub struct CommitsConfig {
     /// How long the channels of a busy node wait after a commit, so that more payments share the next one.
     #[serde(rename = "interval_ms", deserialize_with = "commit_interval")]
     pub interval: Duration,
-    /// Whether history moves to tables that replicas do not load. Version 0.7 cannot use the database afterwards.
-    pub move_history: bool,
 }
 
 #[derive(Clone, Debug, Deserialize)]

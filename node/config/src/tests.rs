@@ -101,6 +101,27 @@ fn unknown_keys_are_errors_in_every_table() {
     assert!(parse(&format!("surprise = 1\n{COMMENTED_DEFAULT}")).unwrap_err().contains("surprise"));
 }
 
+/// `holdfast init` of version 0.8 wrote them, and a rollback to that version needs them.
+#[test]
+fn a_removed_switch_changes_nothing_and_its_unsafe_value_is_logged() {
+    let default = parse(COMMENTED_DEFAULT).unwrap();
+    for (table, key, safe) in [
+        ("channels", "accept_without_anchors", false),
+        ("commits", "move_history", true),
+        ("wallet", "fund_from_withdrawal_change", false),
+    ] {
+        let with =
+            |value: &str| changed(&format!("\n[{table}]\n"), &format!("\n[{table}]\n{key} = {value}\n")).unwrap();
+        for value in [format!("{safe}"), format!("'{safe}'")] {
+            assert_eq!(format!("{:?}", with(&value)), format!("{default:?}"), "{key} = {value}");
+        }
+        let mut config = with(&(!safe).to_string());
+        let [line] = &std::mem::take(&mut config.ignored)[..] else { panic!("{key}: expected one line") };
+        assert!(line.contains(&format!("{table}.{key}")) && line.contains(&format!("always {safe}")), "{line}");
+        assert_eq!(format!("{config:?}"), format!("{default:?}"), "{key}");
+    }
+}
+
 #[test]
 fn an_error_says_what_is_wrong() {
     for (from, to, says) in [

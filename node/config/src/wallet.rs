@@ -26,8 +26,6 @@ pub struct WalletConfig {
     /// The most that the wallet keeps besides the reserve. The rest goes to the signers' cold descriptor.
     #[serde(deserialize_with = "ceiling")]
     pub ceiling_sat: Option<u64>,
-    /// Whether a channel's funding may spend the unconfirmed change of a withdrawal.
-    pub fund_from_withdrawal_change: bool,
 }
 
 impl WalletConfig {
@@ -49,7 +47,6 @@ impl Default for WalletConfig {
             deposit_confirmations: 6,
             consolidate_up_to_sat_per_vb: None,
             ceiling_sat: None,
-            fund_from_withdrawal_change: true,
         }
     }
 }

@@ -27,8 +27,6 @@ pub struct Acceptance {
     pub max_forward_percent: u8,
     pub accept_announced: bool,
     pub accept_unannounced: bool,
-    /// Without anchors, the peer sets the fees of our claims, and they can use the daily allowance (`htlc-fees`).
-    pub accept_without_anchors: bool,
     /// Whether to accept channels while no program screens them.
     pub accept_unscreened: bool,
     /// The peers that may open channels. If it is empty, every peer may.
@@ -71,7 +69,6 @@ impl Default for Acceptance {
             max_forward_percent: 80,
             accept_announced: true,
             accept_unannounced: true,
-            accept_without_anchors: true,
             accept_unscreened: true,
             allowed_peers: BTreeSet::new(),
             zero_conf_peers: BTreeSet::new(),

@@ -86,7 +86,6 @@ impl Replica {
             routing: self.config.routing.clone(),
             deposit_confirmations: self.config.wallet.deposit_confirmations,
             monitor_writes: Default::default(),
-            move_history: self.config.commits.move_history,
         };
         let parts = NodeParts {
             term,
@@ -104,7 +103,6 @@ impl Replica {
             reserve: self.config.wallet.reserve(),
             consolidation_sat_per_vb: self.config.wallet.consolidate_up_to_sat_per_vb,
             ceiling_sat: self.config.wallet.ceiling_sat,
-            fund_from_withdrawal_change: self.config.wallet.fund_from_withdrawal_change,
             leave_backup: self.config.peers.leave_backup,
             reader: Arc::new(PgReader::of_primary(self.config.postgres.clone())),
             peers,

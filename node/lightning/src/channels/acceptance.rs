@@ -52,7 +52,6 @@ pub enum Refusal {
     Push { push_msat: u64, max_sat: u64 },
     Announced,
     Unannounced,
-    NoAnchors,
     FeeRate { max_sat_per_vb: u32 },
     TooMany { max: u32 },
     TooManyWithPeer { max: u32 },
@@ -92,9 +91,6 @@ pub fn decide(policy: &Acceptance, request: &ChannelRequest, holdings: &Holdings
         false if !policy.accept_unannounced => return Err(Refusal::Unannounced),
         _ => {}
     }
-    if !anchors && !policy.accept_without_anchors {
-        return Err(Refusal::NoAnchors);
-    }
     if holdings.channels >= policy.max_channels as usize {
         return Err(Refusal::TooMany { max: policy.max_channels });
     }
@@ -131,7 +127,7 @@ impl Refusal {
             Self::Push { max_sat, .. } => format!("channels that push more than {max_sat}sat to us are not accepted"),
             Self::Announced => "announced channels are not accepted".into(),
             Self::Unannounced => "unannounced channels are not accepted".into(),
-            Self::NoAnchors | Self::Bound { room_sat: 0 } => "channels without anchors are not accepted".into(),
+            Self::Bound { room_sat: 0 } => "channels without anchors are not accepted".into(),
             Self::FeeRate { max_sat_per_vb } => format!("fee rates above {max_sat_per_vb} sat/vB are not accepted"),
             Self::TooMany { .. } => "no more channels are accepted".into(),
             Self::TooManyWithPeer { max } => format!("no more than {max} channels with one peer are accepted"),
@@ -166,7 +162,6 @@ impl fmt::Display for Refusal {
             }
             Self::Announced => f.write_str("it is announced, and channels.accept_announced is false"),
             Self::Unannounced => f.write_str("it is not announced, and channels.accept_unannounced is false"),
-            Self::NoAnchors => f.write_str("it has no anchors, and channels.accept_without_anchors is false"),
             Self::FeeRate { max_sat_per_vb } => {
                 write!(f, "its fee rate is above {max_sat_per_vb} sat/vB, and far above the market's")
             }

@@ -38,8 +38,6 @@ use super::{
 pub struct BufferedPersister {
     queue: Arc<CommitQueue>,
     schedule: Schedule,
-    /// Whether snapshots move the revoked commitments out of large monitors.
-    trims: bool,
     /// The stored state of each monitor.
     stored: Arc<Mutex<HashMap<ChannelId, Stored>>>,
     turns: Mutex<HashMap<ChannelId, Turn>>,
@@ -118,12 +116,7 @@ impl BufferedPersister {
     }
 
     pub fn new(queue: Arc<CommitQueue>, schedule: Schedule) -> Self {
-        Self { queue, schedule, trims: false, stored: Arc::default(), turns: Mutex::default() }
-    }
-
-    /// Sets whether revoked commitments move out of the stored monitors.
-    pub fn moving_history(self, trims: bool) -> Self {
-        Self { trims, ..self }
+        Self { queue, schedule, stored: Arc::default(), turns: Mutex::default() }
     }
 
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
@@ -165,8 +158,11 @@ impl BufferedPersister {
         // The store may drop the snapshot, so no checkpoint can rely on it.
         let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at: None };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
-        let trims = self.trims && self.is_large(stored);
-        let fold = Box::new(move |_| Some(folded(bytes.clone(), trims)));
+        let is_large = self.is_large(stored);
+        let fold = Box::new(move |_| {
+            let monitor = bytes.clone();
+            Some(if is_large { trim(monitor) } else { Folded { monitor, moved: None } })
+        });
         let snapshot = Snapshot { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), fold };
         self.queue.pending().snapshots.push(snapshot);
         self.queue.wake();
@@ -192,9 +188,9 @@ impl BufferedPersister {
             stored.open_at = stored.open_at.map(|old| checkpoint.map_or(old, |(_, height)| height));
         });
         let all = self.stored.clone();
-        let Self { trims, schedule: Schedule { large_bytes, .. }, .. } = *self;
+        let large_bytes = self.schedule.large_bytes;
         let fold = Box::new(move |monitor: LoadedMonitor| {
-            let result = fold(monitor, update_id, checkpoint).map(|bytes| folded(bytes, trims));
+            let result = fold(monitor, update_id, checkpoint).map(trim);
             all.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| match &result {
                 Some(result) => stored.whole_bytes = result.monitor.len().max(large_bytes),
                 // LDK's own monitor is written next time.
@@ -243,10 +239,6 @@ impl BufferedPersister {
     fn is_whole_due(&self, Stored { whole_bytes, updates, .. }: Stored) -> bool {
         updates > self.schedule.updates && updates as usize > whole_bytes / Self::BYTES_PER_UPDATE
     }
-}
-
-fn folded(monitor: Vec<u8>, trims: bool) -> Folded {
-    if trims { trim(monitor) } else { Folded { monitor, moved: None } }
 }
 
 impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {

@@ -52,8 +52,6 @@ pub struct Background {
     pub(crate) process_messages: Arc<Notify>,
     pub(crate) policies: Arc<Policies>,
     pub(crate) returned_backups: ReturnedBackups,
-    /// Whether the wallet's settled transactions leave memory.
-    pub(crate) move_history: bool,
     pub chain: Chain,
     pub(crate) synced: Synced,
     /// The rapid gossip sync server, if one is configured.
@@ -113,9 +111,7 @@ impl Background {
         spawn("ledger-check", node.ledger.clone().keep_checking(events).boxed());
         spawn("consolidation", node.onchain.clone().consolidate_when_cheap().boxed());
         spawn("rescan", node.onchain.clone().scan_overlooked().boxed());
-        if self.move_history {
-            spawn("settled", node.onchain.settled.clone().keep_moving().boxed());
-        }
+        spawn("settled", node.onchain.settled.clone().keep_moving().boxed());
         spawn("ceiling", node.onchain.clone().keep_ceiling().boxed());
         spawn("peer-ages", keep_learning_channels(node.clone()).boxed());
         spawn("uptimes", node.channels.clone().measure_uptimes().boxed());

@@ -69,8 +69,6 @@ pub struct NodeParts {
     /// The wallet merges small coins by itself while fees are at most this.
     pub consolidation_sat_per_vb: Option<u32>,
     pub ceiling_sat: Option<u64>,
-    /// Whether a channel's funding may spend the unconfirmed change of a withdrawal.
-    pub fund_from_withdrawal_change: bool,
     /// Whether peers get our encrypted backup.
     pub leave_backup: bool,
     /// Reads from the primary, which knows every commit.
@@ -95,7 +93,6 @@ impl LightningNode {
     pub async fn assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
         let NodeParts { sources, announcement, outbound, metrics, acceptance, reserve, ceiling_sat, .. } = parts;
         let forwards = Arc::new(Forwards::new(Screening::new(acceptance.max_forward_percent, metrics.clone())));
-        let move_history = sources.move_history;
         let state =
             NodeState::load(sources, user_config(&acceptance), forwards.clone(), &*parts.reader, phases).await?;
         let NodeState { core, journal, resume, channel_keys, source, headers, tip } = state;
@@ -121,15 +118,7 @@ impl LightningNode {
 
         let returned_backups = channels::backups(&common, &peers, &history, &channel_keys);
         let backups = returned_backups.backups.clone();
-        let channel_parts = ChannelParts {
-            acceptance,
-            reserve,
-            ceiling_sat,
-            fund_from_withdrawal_change: parts.fund_from_withdrawal_change,
-            history,
-            backups,
-            lost,
-        };
+        let channel_parts = ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost };
         let (channels, channel_events) = channels::assemble(&common, &peers.dialer, channel_parts)?;
         let gateways = Arc::new(Gateways::new(common.calls.clone(), shared.kv.clone(), restore.clone(), parts.term));
         let (payments, payment_events) = payments::assemble(&common, &peers.dialer, &gateways, forwards)?;
@@ -168,7 +157,6 @@ impl LightningNode {
             process_messages,
             policies: peers.policies,
             returned_backups,
-            move_history,
             rapid_sync: parts.rapid_sync.map(|source| (source, outbound)),
         };
         phases.end("assemble");

@@ -75,8 +75,6 @@ pub struct Sources {
     pub routing: holdfast_model::RoutingPolicy,
     pub deposit_confirmations: u32,
     pub monitor_writes: Schedule,
-    /// Whether history moves to tables that replicas do not load.
-    pub move_history: bool,
 }
 
 pub struct NodeState {
@@ -123,9 +121,7 @@ impl NodeState {
         keys.set_awaits_peers(keys.info().start_height.is_some());
         restore.saw_old_copies(keys.info().old_copies.unwrap_or_default());
         let broadcaster = Arc::new(BufferedBroadcaster::new(queue.clone()));
-        let persister = Arc::new(
-            BufferedPersister::new(queue.clone(), sources.monitor_writes).moving_history(sources.move_history),
-        );
+        let persister = Arc::new(BufferedPersister::new(queue.clone(), sources.monitor_writes));
         let logger = Arc::new(TracingLogger);
         // The signer may need the newest blocks to accept what follows.
         let source = Arc::new(SignerFirst::new(bitcoind.clone(), keys.clone()));

@@ -48,7 +48,6 @@ pub struct Surroundings {
     pub fees: Arc<FeeEstimates>,
     pub zero_conf_peers: BTreeSet<PublicKey>,
     pub monitor_writes: Schedule,
-    pub move_history: bool,
     /// The last report that the signers have acknowledged.
     pub progress: Arc<Mutex<Progress>>,
 }
@@ -96,7 +95,7 @@ fn counted(metrics: &NodeMetrics) -> u64 {
 
 impl Ours {
     pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
-        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, move_history, progress } = around;
+        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, progress } = around;
         let Standby { mut warm, copy, headers, blocks } = standby;
         let life = Life::begin(bitcoind.runtime.handle());
         bitcoind.show();
@@ -117,7 +116,6 @@ impl Ours {
             progress: *progress.lock().unwrap(),
             deposit_confirmations: 1,
             monitor_writes: *monitor_writes,
-            move_history: *move_history,
         };
         let parts = NodeParts {
             term: keys.term,
@@ -136,7 +134,6 @@ impl Ours {
             reserve: ReservePolicy { fee_rate_sat_per_vb: 300, htlcs_per_channel: 2, per_channel_sat: None },
             consolidation_sat_per_vb: None,
             ceiling_sat: None,
-            fund_from_withdrawal_change: false,
             leave_backup: true,
             reader: store.invoices.clone(),
             peers: vec![],

@@ -258,7 +258,6 @@ impl World {
                 true => Schedule { updates: 10, blocks: 5, large_bytes: 0, ..Schedule::default() },
                 false => Schedule::default(),
             },
-            move_history: true,
         };
         let store = Memory::default();
         let ours = Ours::start(&around, signer.keys(0), &store, Standby::default(), plan.order);

@@ -41,6 +41,13 @@ impl<'a> Document<'a> {
         self.root.get(table).is_some_and(|table| table.get_ref().get(key).is_some())
     }
 
+    /// Removes a key. If it was set, returns its value, which is `None` unless it is a boolean.
+    pub(super) fn remove_switch(&mut self, table: &str, key: &str) -> Option<Option<bool>> {
+        let mut value = as_table(self.root.get_mut(table)?)?.remove(key)?;
+        unquote(&mut value);
+        Some(value.get_ref().as_bool())
+    }
+
     /// The value of each table's `url_file`.
     pub(super) fn url_files(&mut self) -> Vec<PathBuf> {
         let mut files = Vec::new();

@@ -26,6 +26,11 @@ pub trait Config: DeserializeOwned {
     const PREFIX: &str;
     /// This file may be missing if there are variables.
     const DEFAULT_FILE: &str;
+    /// Files of an earlier release may still have these keys, which must not stop the program.
+    const REMOVED: &[RemovedSwitch] = &[];
+
+    /// Takes a line for the log about each key of [`Self::REMOVED`] whose value the program does not follow.
+    fn note_ignored(&mut self, _lines: Vec<String>) {}
 
     /// The paths that start at the file's directory if they are relative.
     fn paths_mut(&mut self) -> Vec<&mut PathBuf>;
@@ -39,6 +44,15 @@ pub trait Config: DeserializeOwned {
     fn variable(name: &str, value: &str) -> Option<Variable> {
         Variable::with_prefix(Self::PREFIX, name, value)
     }
+}
+
+/// A key that used to choose between two behaviours.
+#[derive(Clone, Copy, Debug)]
+pub struct RemovedSwitch {
+    pub table: &'static str,
+    pub key: &'static str,
+    /// The value of the behaviour that is left.
+    pub always: bool,
 }
 
 /// An environment variable that sets a key.
@@ -131,6 +145,12 @@ pub fn variables<T: Config>() -> Vec<Variable> {
 /// Parses the `text` of a file in `directory`, and lets `variables` override it.
 pub fn parse<T: Config>(text: &str, directory: &Path, variables: &[Variable]) -> Result<T, String> {
     let mut document = Document::new(text, variables)?;
+    let mut ignored = Vec::new();
+    for &RemovedSwitch { table, key, always } in T::REMOVED {
+        if document.remove_switch(table, key).is_some_and(|value| value != Some(always)) {
+            ignored.push(format!("ignoring {table}.{key}: the setting was removed, and is always {always}"));
+        }
+    }
     let checked = document.read().and_then(|config: T| config.check(&document).map(|()| config));
     let mut config = checked.map_err(|why| {
         // Keys that contradict each other have no single source.
@@ -140,6 +160,7 @@ pub fn parse<T: Config>(text: &str, directory: &Path, variables: &[Variable]) ->
             false => format!("{why} (the environment also sets {})", names.join(", ")),
         }
     })?;
+    config.note_ignored(ignored);
     config.paths_mut().into_iter().for_each(|path| *path = directory.join(&*path));
     Ok(config)
 }

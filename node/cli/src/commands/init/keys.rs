@@ -7,8 +7,12 @@ use holdfast_input::value::msat;
 use holdfast_proto::roles::OperatorRole;
 use toml::{Table, Value};
 
-/// Examples for the keys whose type the default configurations do not show, and for a former spelling.
-const MORE_EXAMPLES: [(&str, &str); 4] = [
+/// Examples for the keys whose type the default configurations do not show, for removed switches, and for a former
+/// spelling.
+const MORE_EXAMPLES: &[(&str, &str)] = &[
+    ("node.channels.accept_without_anchors", "false"),
+    ("node.commits.move_history", "true"),
+    ("node.wallet.fund_from_withdrawal_change", "false"),
     ("node.operators.roles", "{ shop = 'read' }"),
     ("signer.daily_orders_sat", "{ shop = 5000000 }"),
     ("signer.confinement.connect_ports", "[1792]"),
@@ -37,7 +41,7 @@ fn examples(program: &str) -> HashMap<String, Value> {
             all.extend(setting.into_iter().map(|(key, example)| (format!("{table}.{key}"), example)));
         }
     }
-    all.extend(MORE_EXAMPLES.into_iter().filter_map(|(path, example)| Some((path.to_owned(), example.parse().ok()?))));
+    all.extend(MORE_EXAMPLES.iter().filter_map(|&(path, example)| Some((path.to_owned(), example.parse().ok()?))));
     all
 }
 

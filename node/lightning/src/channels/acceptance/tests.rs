@@ -35,7 +35,7 @@ prop_compose! {
         sizes in (0u64..50, 0u64..50),
         counts in (0u32..5, 0u32..5),
         max_push_sat in 0u64..3,
-        accept in any::<(bool, bool, bool)>(),
+        accept in any::<(bool, bool)>(),
         allowed_peers in peers(),
         zero_conf_peers in peers(),
     ) -> Acceptance {
@@ -47,7 +47,6 @@ prop_compose! {
             max_push_sat,
             accept_announced: accept.0,
             accept_unannounced: accept.1,
-            accept_without_anchors: accept.2,
             allowed_peers,
             zero_conf_peers,
             ..Acceptance::default()
@@ -92,7 +91,7 @@ proptest! {
         let ChannelRequest { peer, capacity_sat, push_msat, is_announced, kind } = &request;
         let trusted = policy.zero_conf_peers.contains(peer);
         let anchors = kind.requires_anchors_zero_fee_htlc_tx();
-        let fits = (anchors || kind.requires_static_remote_key() && policy.accept_without_anchors)
+        let fits = (anchors || kind.requires_static_remote_key())
             && (trusted || policy.allowed_peers.is_empty() || policy.allowed_peers.contains(peer))
             && (trusted || !kind.requires_zero_conf())
             && (policy.min_capacity_sat..=policy.max_capacity_sat).contains(capacity_sat)
@@ -144,14 +143,6 @@ proptest! {
             }
         }
     }
-}
-
-#[test]
-fn channels_without_anchors_can_be_refused() {
-    let policy = Acceptance { accept_without_anchors: false, ..Acceptance::default() };
-    let without = ChannelRequest { kind: ChannelTypeFeatures::only_static_remote_key(), ..request() };
-    assert_eq!(decide(&policy, &without, &RICH), Err(Refusal::NoAnchors));
-    assert_eq!(decide(&policy, &request(), &RICH), Ok(Confirmations::Awaited));
 }
 
 #[test]

@@ -66,8 +66,6 @@ pub struct FundingParts {
     pub unfunded: Arc<Unfunded>,
     pub outcomes: Arc<Outcomes>,
     pub close_limits: Arc<CloseLimits>,
-    /// Whether a funding may spend the unconfirmed change of a withdrawal.
-    pub takes_withdrawal_change: bool,
 }
 
 /// A channel to ask a peer for.
@@ -352,9 +350,6 @@ impl Fundings {
 
     /// The coins that a funding may spend only once they are confirmed.
     fn awaited_change(&self) -> BTreeSet<OutPoint> {
-        if self.parts.takes_withdrawal_change {
-            return BTreeSet::new();
-        }
         let channels = self.parts.manager.list_channels();
         let fundings: HashSet<_> =
             channels.iter().filter_map(|it| it.funding_txo).map(|funding| funding.txid).collect();

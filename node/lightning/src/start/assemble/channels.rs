@@ -37,7 +37,6 @@ pub struct ChannelParts {
     pub acceptance: Acceptance,
     pub reserve: ReservePolicy,
     pub ceiling_sat: Option<u64>,
-    pub fund_from_withdrawal_change: bool,
     pub history: Arc<History>,
     pub backups: Arc<ChannelBackups>,
     pub lost: BTreeSet<ChannelId>,
@@ -51,9 +50,9 @@ pub fn assemble(
     let Common { core, metrics, unfunded, calls, outcomes, .. } = common;
     let Core { shared, wallet, routing, chain_monitor, manager, sweeper, restore, .. } = core;
     let Shared { network, keys, fees, queue, kv, .. } = shared;
-    let ChannelParts { acceptance, reserve, ceiling_sat, fund_from_withdrawal_change, history, backups, lost } = parts;
+    let ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost } = parts;
     let prices = Arc::new(Prices { manager: manager.clone(), kv: kv.clone() });
-    let fundings = fundings(common, fund_from_withdrawal_change)?;
+    let fundings = fundings(common)?;
     let events = ChannelEvents {
         prices: prices.clone(),
         manager: manager.clone(),
@@ -106,13 +105,12 @@ pub fn assemble(
     Ok((channels, events))
 }
 
-fn fundings(common: &Common, takes_withdrawal_change: bool) -> Result<Arc<Fundings>, StartError> {
+fn fundings(common: &Common) -> Result<Arc<Fundings>, StartError> {
     let Common { core, unfunded, outcomes, .. } = common;
     let Core { shared, wallet, memory, chain_monitor, manager, .. } = core;
     let Shared { network, fees, bitcoind, queue, kv, broadcaster, .. } = shared;
     let parts = FundingParts {
         close_limits: common.core.routing.router.close_limits.clone(),
-        takes_withdrawal_change,
         network: *network,
         kv: kv.clone(),
         queue: queue.clone(),

@@ -72,7 +72,6 @@ impl<'a> Run<'a> {
         (0..10).for_each(|_| chain.lock().unwrap().mine());
         let signer = Signer::with_allowance(rng.bytes(), world::rules());
         let around = Surroundings {
-            move_history: true,
             progress: Default::default(),
             bitcoind: Bitcoinds::start(&chain),
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),

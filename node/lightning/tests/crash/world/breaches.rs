@@ -224,10 +224,8 @@ fn a_trimmed_monitor_stays_small_for_the_rest_of_the_term() {
 }
 
 #[test]
-fn without_the_setting_nothing_moves_and_the_running_leader_punishes() {
-    let mut breach = Breach::before_history(true, None);
-    breach.world.around.move_history = false;
-    breach.world.crash();
+fn a_small_monitor_keeps_its_history_and_the_running_leader_punishes() {
+    let mut breach = Breach::before_history(true, Some(usize::MAX));
     breach.make_history();
     assert_eq!(breach.rows(), []);
     let old = breach.with_preimage.commitment.clone();

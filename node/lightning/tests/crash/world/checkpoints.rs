@@ -1,5 +1,6 @@
 //! A large monitor gets a checkpoint in place of a full write, and the next leader continues from there.
 
+use holdfast_encoding::Commitments;
 use holdfast_model::Versions;
 use lightning::{chain::channelmonitor::Balance, util::ser::Writeable};
 
@@ -7,9 +8,8 @@ use super::{ENDS, OURS, World};
 use crate::{commits::Order, figures::Plan, plan};
 
 #[test]
-fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own() {
+fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own_without_its_history() {
     let mut world = World::new(Plan { large_monitors: true, ..plan(2, Order::Right) });
-    world.around.move_history = false;
     world.crash();
     let mut own = Vec::new();
     // LDK encodes its tables in any order.
@@ -17,6 +17,7 @@ fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own() {
         bytes.sort_unstable();
         bytes
     };
+    let trimmed = |bytes: Vec<u8>| Commitments::parse(&bytes).unwrap().trim().map_or(bytes.clone(), |it| it.monitor);
     for block in 0..115 {
         if (6..16).contains(&block) {
             let (from, to) = if block % 2 == 0 { (ENDS[0], OURS) } else { (OURS, ENDS[0]) };
@@ -26,7 +27,8 @@ fn a_monitor_that_was_folded_on_a_copy_equals_ldks_own() {
         world.quiesce();
         if block >= 90 {
             let monitors = &world.ours.monitors;
-            own.extend(monitors.list_monitors().iter().map(|id| sorted(monitors.get_monitor(*id).unwrap().encode())));
+            let encoded = |id| monitors.get_monitor(id).unwrap().encode();
+            own.extend(monitors.list_monitors().into_iter().map(encoded).map(trimmed).map(sorted));
         }
     }
     let stored = world.store.load(&Versions::default()).monitors;

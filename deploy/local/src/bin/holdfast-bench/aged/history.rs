@@ -25,7 +25,7 @@ pub async fn add_rows(deployment: &Deployment, payments: u32) -> Result<()> {
 /// Adds the rows of payments, and their old commitments to the monitor of one channel.
 ///
 /// The channel's commitment numbers cannot rise, because the peer and the signer know them. So the monitor has more
-/// commitments than numbers, and a leader with `commits.move_history` would refuse to trim it.
+/// commitments than numbers, and the leader refuses to trim it. That makes it the worst case; `ages` has real history.
 pub async fn add_payments(deployment: &Deployment, payments: u32, channel: &[u8]) -> Result<()> {
     add_rows(deployment, payments).await?;
     let client = deployment.postgres().client().await?;

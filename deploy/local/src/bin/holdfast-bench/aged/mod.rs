@@ -108,8 +108,7 @@ pub async fn measure(size: Size, arguments: &Arguments) -> Result<Aged> {
 fn builder(size: Size) -> Builder {
     let peers = &PEERS[..size.channels().min(PEERS.len())];
     let builder = Deployment::builder().counterparties(peers).in_memory(peers).without_gossip();
-    // Only a node that moves no history can have the monitor that `history::add_payments` writes.
-    builder.settings(network::SETTINGS).settings("node.commits.move_history = false")
+    builder.settings(network::SETTINGS)
 }
 
 async fn generate(deployment: &Deployment, size: Size) -> Result<()> {
