@@ -47,11 +47,7 @@ pub fn peer_unavailable(error: Error) -> Status {
 /// Whether [`peer_unavailable`] made this status.
 pub fn is_peer_unavailable(status: &Status) -> bool {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN && info.reason == "UNAVAILABLE");
-    info.is_some_and(|info| match info.metadata.get(PARTY) {
-        Some(party) => party == PEER,
-        // Replicas up to d57b3a5 name no party.
-        None => status.message().strip_prefix("peer ").is_some_and(|rest| rest.get(66..70) == Some(" at ")),
-    })
+    info.is_some_and(|info| info.metadata.get(PARTY).is_some_and(|party| party == PEER))
 }
 
 fn encode(error: Error, party: &str) -> Status {
@@ -224,14 +220,10 @@ mod tests {
     }
 
     #[test]
-    fn the_text_blames_a_peer_only_if_an_earlier_release_has_sent_it() {
+    fn the_details_blame_a_peer_and_the_text_does_not() {
         let phrase = format!("peer {} at host:9735: refused", "02".repeat(33));
         assert!(is_peer_unavailable(&peer_unavailable(Error::unavailable("other words"))));
         assert!(!is_peer_unavailable(&status(Error::unavailable(&phrase))));
-        for (text, is_peers) in [(phrase.as_str(), true), ("postgres", false)] {
-            let details = ErrorDetails::with_error_info("UNAVAILABLE", DOMAIN, HashMap::new());
-            assert_eq!(is_peer_unavailable(&Status::with_error_details(Code::Unavailable, text, details)), is_peers);
-        }
     }
 
     #[test]

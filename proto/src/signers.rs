@@ -155,7 +155,7 @@ pub const LIMIT_RULES: &[&str] = &[
     "penalty",
 ];
 
-/// A refusal names this command if an operator can let the request pass. Replicas up to d57b3a5 look for this text.
+/// A refusal names this command if an operator can let the request pass.
 pub const ALLOW_COMMAND: &str = "holdfast signer allow";
 
 /// Reads the amount of a pass, as a refusal prints it.

@@ -163,7 +163,7 @@ const HISTORY: Check = Check {
     name: "channel-history",
     severity: Risk,
     risk: "it grows with each payment, in every replica's memory. Takeovers slow down, and its close holds up payments",
-    remedy: "hand over, so that the next leader loads it without its history. If it stays as large, replace the channel",
+    remedy: "the leader moves it out within hours. If not, replace the channel: docs/how-to/doctor.md#replace-a-channel",
 };
 const HTLCS: Check = Check {
     name: "channel-htlcs",
