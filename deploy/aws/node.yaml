@@ -556,8 +556,6 @@ Resources:
               aws s3 cp --no-progress s3://${Bucket}/holdfast/${Checksum}.tar files.tar
               echo '${Checksum}  files.tar' | sha256sum --check
               tar -xf files.tar
-              [ -z "$WATCHTOWER_HOST" ] || [ -e watchtower.sh ] ||
-                { echo 'error: this archive sets up no watchtower: run upload.sh, and pass its Checksum' >&2; exit 1; }
               exec ./signer.sh 1
             - GuardHost: {"Fn::GetAtt": [GuardDatabase, Endpoint.Address]}
               NodeHost: {"Fn::GetAtt": [NodeDatabase, Endpoint.Address]}
@@ -602,8 +600,6 @@ Resources:
               aws s3 cp --no-progress s3://${Bucket}/holdfast/${Checksum}.tar files.tar
               echo '${Checksum}  files.tar' | sha256sum --check
               tar -xf files.tar
-              [ -z "$WATCHTOWER_HOST" ] || [ -e watchtower.sh ] ||
-                { echo 'error: this archive sets up no watchtower: run upload.sh, and pass its Checksum' >&2; exit 1; }
               exec ./signer.sh 2
             - GuardHost: {"Fn::GetAtt": [GuardDatabase, Endpoint.Address]}
   Signer2:

@@ -128,8 +128,7 @@ for file in "$work"/secrets/*; do
   name=$stack/${file##*/}
   version=(--client-request-token "$(cat "$work/files/${file##*/}.version")" --secret-string "file://$file")
   if aws secretsmanager describe-secret --secret-id "$name" >/dev/null 2>&1; then
-    # A label of our own leaves AWSCURRENT where it is, because the archives of version 0.7 read that.
-    aws secretsmanager put-secret-value --secret-id "$name" --version-stages uploaded "${version[@]}"
+    aws secretsmanager put-secret-value --secret-id "$name" "${version[@]}"
   else
     aws secretsmanager create-secret --name "$name" "${version[@]}"
   fi >/dev/null

@@ -1,5 +1,5 @@
 # shellcheck shell=bash
-# The watchtower's part of signer.sh. An older template sets no WATCHTOWER_HOST, and an older stack may leave it empty.
+# The watchtower's part of signer.sh. WATCHTOWER_HOST is empty if the stack has no watchtower.
 
 # configure_watchtower: fetches the login at the signer's own bitcoind.
 configure_watchtower() {

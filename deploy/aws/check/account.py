@@ -3,7 +3,6 @@
 # mypy: disable-error-code="import-untyped,import-not-found"
 import base64
 import json
-import re
 import shutil
 import subprocess
 import time
@@ -41,6 +40,8 @@ INSTANCES = {
 PASSWORD, WATCHTOWER_PASSWORD = "only-for-regtest", "only-for-the-signers"
 ELSEWHERE = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080"
 SOURCES = Path(__file__).resolve().parents[3]
+# What `holdfast init` writes for the stack, below the shared folder.
+FOLDER = "holdfast-setup/aws"
 # The doctor's findings that say that a protection is missing.
 MISSING = {
     *("loss-unbounded", "channels-unlimited", "repayments-unlimited"),
@@ -108,7 +109,6 @@ class Account:
         self.groups: dict[str, list[str]] = {}
         self.unused = {name: list(addresses) for name, addresses in INSTANCES.items()}
         self.running: dict[str, list[Machine]] = {name: [] for name in INSTANCES}
-        self.folder = "holdfast-setup/aws"
         self.operator = self.machine("operator", [OPERATOR], ADMINISTRATOR)
 
         self.chain = start_bitcoind(bitcoind, work / "chain", BITCOIND, 8332, "holdfast", PASSWORD)
@@ -184,12 +184,6 @@ class Account:
 
     def write_folder(self) -> None:
         self.run(f"echo {PASSWORD} >bitcoind.password; echo tower:{WATCHTOWER_PASSWORD} >watchtower.login")
-        if "holdfast pki init" in self.page.text:
-            # Before version 0.7, the operator made the folder by hand.
-            self.folder = "node"
-            self.follow("holdfast pki init")
-            self.run("cp bitcoind.password watchtower.login packages/*.deb node; touch node/node.toml")
-            return
         self.run("sed s/signet/regtest/ deploy/aws/machines.toml >machines.toml")
         self.follow("holdfast init")
         self.follow("cp bitcoind.password")
@@ -198,32 +192,24 @@ class Account:
         """Sets up `holdfast` on the operator's machine."""
         [signer] = self.running["Signer1"]
         self.node_id = self.parameters["NodeId"] = node_id(signer)
-        if self.folder == "node":
-            [settings] = re.findall(r"```toml\n(.*?)```", self.page.text, re.DOTALL)
-            settings = re.sub(r"\.\.\.elb[^\"]*", stack().output_map["Endpoint"].value, settings)
-            self.operator.write("/root/.config/holdfast/cli.toml", settings)
-            self.run("cp operator-alice.* ca.pem ~/.config/holdfast")
-            return
         shutil.copy(signer.disk / "etc/holdfast/pins.toml", self.shared)
         self.follow("cp pins.toml")
 
     @contextmanager
     def edited(self, name: str, more: str) -> Iterator[None]:
         """Appends to a file in the stack's folder for a while."""
-        file = self.shared / self.folder / name
+        file = self.shared / FOLDER / name
         before = file.read_text()
         file.write_text(before + more)
         yield
         file.write_text(before)
 
     def run(self, script: str, on: Machine | None = None, folder: str = "/shared", check: bool = True) -> Result:
-        script = script.replace("holdfast-setup/aws", self.folder)
         return (on or self.operator).shell(f"{STAND_INS}export HOME=/root; cd {folder}\n{script}", check)
 
     def follow(self, words: str, on: Machine | None = None, folder: str = "/shared") -> str:
         """Runs the page's block with these words, and returns its output."""
-        # An earlier page reads the stack's outputs in the block that creates it.
-        output = self.run(re.sub(r".*describe-stacks.*", "", self.page.commands(words)), on, folder).stdout
+        output = self.run(self.page.commands(words), on, folder).stdout
         if (recorded := self.shared / "deployment").exists():
             self.deploy(recorded.read_text().splitlines())
             recorded.unlink()

@@ -1,6 +1,6 @@
 """Creates a stack with an earlier release and its page, and upgrades it by today's page. Two updates fail on the way."""
 
-from account import SOURCES, Account, node_id, passed
+from account import FOLDER, SOURCES, Account, node_id, passed
 from machines import Machine, until
 from update import Update
 
@@ -18,7 +18,7 @@ def create_the_old_stack(account: Account) -> None:
     passed(f"the earlier release runs, and lacks these protections: {sorted(account.missing_protections())}")
 
     account.use(SOURCES, "new-packages")
-    account.operator.shell(f"cd /shared; rm {account.folder}/*.deb; cp packages/*.deb {account.folder}")
+    account.operator.shell(f"cd /shared; rm {FOLDER}/*.deb; cp packages/*.deb {FOLDER}")
 
 
 def forget_to_upgrade_the_signers(account: Account) -> None:

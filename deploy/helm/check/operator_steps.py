@@ -1,6 +1,5 @@
 """What an operator does on their own computer by docs/how-to/kubernetes.md, in a folder named after the release."""
 
-import json
 import re
 import shutil
 from pathlib import Path
@@ -11,7 +10,6 @@ from system import demand, run, write
 
 HELM = Path(__file__).resolve().parent.parent
 PAGE = HELM.parent.parent / "docs/how-to/kubernetes.md"
-OLDER_NODES = HELM.parent.parent / "docs/reference/older-nodes.md"
 
 
 def describe(release: str, signer: str, shared_guard: bool) -> None:
@@ -32,9 +30,9 @@ def describe(release: str, signer: str, shared_guard: bool) -> None:
     write(f"{release}/machines.toml", text)
 
 
-def block(language: str, words: str, page: Path = PAGE) -> str:
+def block(language: str, words: str) -> str:
     """Returns the page's one block in this language that contains these words."""
-    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", page.read_text()) if words in it]
+    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", PAGE.read_text()) if words in it]
     demand(len(blocks) == 1, f"{len(blocks)} blocks of the page contain {words!r}")
     return blocks[0]
 
@@ -59,29 +57,15 @@ def install(release: str) -> None:
     follow(release, "helm upgrade --install")
 
 
-def uses_init(helm: Path) -> bool:
-    """Before version 0.7, the examples had all values, and `init` wrote none."""
-    return (helm / "examples/machines.toml").exists()
+def values(release: str) -> list[str]:
+    """Returns Helm's options for the operator's own values, and for those from `init`."""
+    return [f"--values={release}/values.yaml", f"--values={release}/holdfast-setup/kubernetes/values.json"]
 
 
-def values(release: str, helm: Path) -> list[str]:
-    """Returns the options for a release that began with the chart in `helm`."""
-    own = f"--values={release}/values.yaml"
-    if uses_init(helm):
-        return [own, f"--values={release}/holdfast-setup/kubernetes/values.json"]
-    return [own, "--set=tls.certManager.domain=holdfast.internal"]
-
-
-def prepare_upgrade(release: str, helm: Path, alias: str) -> None:
-    """Changes the alias. A release from before 0.7 keeps its values, and adds the page's roles and pins."""
-    if uses_init(helm):
-        write(f"{release}/machines.toml", Path(release, "machines.toml").read_text().replace("my node", alias))
-        follow(release, "holdfast init")
-        return
-    kept = json.loads(run("helm", "get", "values", release, "--output=json").replace("my node", alias))
-    for group, words in ("replicas", "operators.roles"), ("gateways", "pins ="):
-        kept[group]["config"] = block("toml", words, OLDER_NODES) + kept[group]["config"]
-    write(f"{release}/values.yaml", json.dumps(kept))
+def prepare_upgrade(release: str, alias: str) -> None:
+    """Changes the alias."""
+    write(f"{release}/machines.toml", Path(release, "machines.toml").read_text().replace("my node", alias))
+    follow(release, "holdfast init")
 
 
 def hand_over(release: str, folder: str, copy: str) -> None:

@@ -29,7 +29,6 @@ from operator_steps import (
     hand_over,
     install,
     prepare_upgrade,
-    uses_init,
     values,
 )
 from system import Failure, demand, log_of, run, until, write
@@ -74,7 +73,7 @@ class Scenario:
             follow(release, "holdfast init")
         copy_example("us", "operators", FIRST_HELM)
         copy_example("shop", "secrets")
-        run("helm", "install", "us", FIRST_HELM / "holdfast", *values("us", FIRST_HELM), *images(OLD))
+        run("helm", "install", "us", FIRST_HELM / "holdfast", *values("us"), *images(OLD))
 
         postgres = services.Postgres(self.network, items("clusters", "postgresql.cnpg.io/v1")[0])
         write("us/guard.password", postgres.create("holdfast_guard", "holdfast_signer"))
@@ -90,9 +89,6 @@ class Scenario:
 
         write("us/bitcoind.password", self.bitcoind.password)
         follow("us", "secret generic bitcoind")
-        if not uses_init(FIRST_HELM):
-            # The example of version 0.6 has this name for the webhook's secret.
-            write("us/holdfast-setup/kubernetes/gateway-files/shop.secret", self.shop.secret)
         for release in RELEASES:
             follow(release, "secret generic gateway-tls")
         for certificate in items("certificates", "cert-manager.io/v1"):
@@ -194,11 +190,11 @@ class Scenario:
         self.signer.container.image = "holdfast-signer"
         self.signer.start()
         self.pay()
-        prepare_upgrade("us", FIRST_HELM, "upgraded")
+        prepare_upgrade("us", "upgraded")
         changes = [f"--set-literal={group}.podAnnotations.upgraded=yes" for group in ("fronts", "gateways")]
         placement = fixed_placement()
         run("helm", "upgrade", "us", HELM / "holdfast", "--reuse-values", "--dry-run=server")
-        run("helm", "upgrade", "us", HELM / "holdfast", *values("us", FIRST_HELM), *images(), *changes)
+        run("helm", "upgrade", "us", HELM / "holdfast", *values("us"), *images(), *changes)
         demand(fixed_placement() == placement, f"the upgrade has changed {placement} to {fixed_placement()}")
         deadline, durations = time.monotonic() + 600, []
         while any(pod.is_alive() for pod in old):

@@ -29,7 +29,7 @@ install_the_release() {
     'sudo holdfast-gateway init' \
     'sudo chown -R holdfast-gateway: /etc/holdfast/gateway /etc/holdfast/tls/operator-gateway.key' \
     'sudo holdfast-gateway token new shop --role spend --for curl >shop.curl'
-  if grep -q '^approvers' /etc/holdfast/signer.toml; then admit_the_gateway; else protect_by_hand; fi
+  admit_the_gateway
   systemctl restart holdfast-{signer,node,gateway}
   signer backup --shares 3 --threshold 2 --out /tmp/shares
   start_shop alone >/dev/null
@@ -42,18 +42,6 @@ install_the_release() {
 admit_the_gateway() {
   sed -i '/^approvers/c approvers = ["admin", "gateway"]\ndaily_orders_sat = { gateway = 50000 }' /etc/holdfast/signer.toml
   sed -i '/^admin = /a gateway = "spend"' /etc/holdfast/node.toml
-}
-
-# Before 0.4, `init` wrote none of these.
-protect_by_hand() {
-  echo "holdfast:$(</root/bitcoind.password)" | install -m 400 -o holdfast-signer /dev/stdin /etc/holdfast/signer/login
-  sed -i '2r /dev/stdin' /etc/holdfast/signer.toml <<END
-operators = ["admin"]
-approvers = ["admin", "gateway"]
-daily_orders_sat = { gateway = 50000 }
-bitcoind = { url = "127.0.0.1:18443", login_file = "signer/login" }
-END
-  printf '[operators.roles]\nadmin = "admin"\ngateway = "spend"\n' >>/etc/holdfast/node.toml
 }
 
 gateway_pays() { gateway /holdfast/v1/payments/invoice --data "{\"invoice\": \"$(shop invoice create "$1" payout)\"}"; }
@@ -79,8 +67,7 @@ describe_everything() {
   sed -i -e '1i version = 2\ngateways = ["localhost"]\nmonitor = "localhost"' -e '/^version =/d; /^monitor =/d' $DESCRIPTION
   refused 'daily_orders_sat.gateway: 50000 -> unset' page install 'Files that you have edited'
   printf '[signer.daily_orders_sat]\ngateway = 50000\n' >>$DESCRIPTION
-  # Before 0.4, the monitor is a new operator.
-  page install 'Change a setting' 1 's/install.sh/& --allow-weaker/'
+  page install 'Change a setting'
   grep -q max_daily_loss_sat /etc/holdfast/signer.toml
   cap_holds
 }

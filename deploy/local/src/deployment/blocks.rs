@@ -81,8 +81,7 @@ impl Deployment {
             let Some(holdfast) = &self.holdfast else { return Ok(Probe::Ready(())) };
             Ok(match holdfast.operator.leaders_info().await {
                 Probe::Ready((_, info)) => {
-                    // The programs of earlier releases report only the second.
-                    let handled = info.handled_block_height.unwrap_or(info.block_height).unsigned_abs();
+                    let handled = info.handled_block_height().unsigned_abs();
                     let seen =
                         || format!("our node has block {} of {height}, and has handled {handled}", info.block_height);
                     Probe::when(handled >= height, (), seen)
