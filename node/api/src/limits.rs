@@ -1,6 +1,6 @@
 //! Limits the size of every field in a request, and keeps answers small enough for clients.
 //!
-//! Both walk the message by its descriptor, so a new field has a limit from the start. docs/reference/input.md lists
+//! Both walk the message by its descriptor, so a new field has a limit from the start. docs/reference/api.md lists
 //! the limits.
 
 use std::sync::LazyLock;
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn every_text_of_every_request_has_the_limit_that_the_manual_states() {
-        let page = include_str!("../../../docs/reference/input.md");
+        let page = include_str!("../../../docs/reference/api.md");
         let stated = |name: &str| {
             let row = |name: &str| page.lines().find(|row| row.starts_with("| field") && row.contains(name));
             let row = row(&format!("`{name}`")).or(row("any other")).unwrap();

@@ -250,7 +250,7 @@ mod tests {
 
     #[test]
     fn the_manual_states_the_limits() {
-        let page = include_str!("../../../docs/reference/input.md");
+        let page = include_str!("../../../docs/reference/api.md");
         for row in [
             format!("seed or share | {} KiB |", SECRET >> 10),
             format!("configuration | {} MiB |", CONFIGURATION >> 20),
