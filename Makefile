@@ -1,55 +1,24 @@
 # Start here:
-#   make demo    payments that survive kill -9 of the leader and of a signer; KEEP=1 leaves everything running
-#   make build   all programs, into target/debug
-#   make check   format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
-#   make test-core  custody on SoftHSM, mTLS, fencing and a failover; needs only the demo's packages, and no root
-#   make test    most tests below a deployment, and 50 deployments: custody, failover and each promise; ONLY=text runs any test with that in its name
-#   make test-rest  all other tests of CI: more deployments, searches and our own tooling; needs Tor, npm, Chromium and Patroni
-#   make lint    format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
-#   make ci      lint, test and test-rest: what each change must pass
+#   make demo       payments that survive kill -9 of the leader and of a signer; KEEP=1 leaves everything running
+#   make test       each crate's tests, and whole deployments; ONLY=text runs any test with that in its name
+#   make build      all programs, into target/debug
+#
+# Change the code:
+#   make check      format, clippy, and the unit tests of the crates that differ from SINCE=HEAD
+#   make test-core  only custody on SoftHSM, mTLS, fencing and a failover; needs no root
+#   make test-rest  all other tests of CI; needs Tor, npm, Chromium and Patroni
+#   make lint       format, clippy, shellcheck, actionlint, ruff, mypy, dependencies, alert rules
+#   make ci         lint, test and test-rest: what each change must pass
 #
 # Set up and package:
-#   make system  install the Debian packages that all targets need
-#   make tools   install moto, Patroni and the clients that some tests need, into your cache directory
-#   make packages  Debian packages, archives and checksums of this commit, into target/release-files
-#   make release  the same, with images and SBOMs; names each check that has not passed on this commit
-#   make sealed-image CONFIG=folder KEYS=folder GENERATION=1 OUT=folder  a sealed signer's signed image; uses sudo
-#   make release-fixtures FROM=commit  record the interface and the stored data of that release, for the tests
-#   make man  man pages and shell completions of all programs, into target/man and target/completions
+#   make system     install the Debian packages that all targets need
+#   make tools      install moto, Patroni and the clients that some tests need, into your cache directory
+#   make packages   Debian packages, archives and checksums of this commit, into target/release-files
+#   make release    the same, with images and SBOMs
+#   make man        man pages and shell completions, into target/man and target/completions
+#   make sealed-image CONFIG=folder KEYS=folder GENERATION=1 OUT=folder  a sealed signer's image; uses sudo
 #
-# Measure:
-#   make bench  measure everything on an otherwise idle machine; JSON=file saves the results, ONLY=part measures one part
-#   make bench-coins  the fees of 1,000 withdrawals from 20,000 coins, and the time of a quote
-#
-# Longer tests:
-#   make test-long  the slow variants that CI leaves out
-#   make flakes  the deployments of `make test`, or those with ONLY=text, under delays that bring out races; RUNS=3 seeds from SEED=n on
-#   make test-extended  all checks for a release, except those that have passed on this commit; ONLY=names chooses some; BUDGET=full searches for hours
-#   make extended-results  the table of those checks for this commit; runs none
-#   make advisories  look up the dependencies in the RustSec database
-#   make ldk-test  LDK's own tests, with our signer
-#   make adversary  thefts against the signer: exhaustive and random searches of up to MINUTES=20 each; SEED=n, RUNS=n, JOBS=1 searches at once, THREADS=n in each, OPTIMIZE=no
-#   make mutants    puts mistakes into the signer's kernel and the code that it trusts, which tests must notice; ONLY=regex; SAMPLE=n takes every nth, from SEED=0 on
-#   make month-test  30 generated days at 15 payments a second must not fill the signers' records; needs 3 GB of memory; SAMPLE=n makes every nth; OPTIMIZE=no
-#   make liveness  a hostile peer beside an honest customer, then extreme values for Postgres; MINUTES=60 and a sixth more, SEED=n, THREADS=n
-#   make quarantine-test  find the one of PEERS=100 that crashes each leader; prints the pause
-#   make crashes  random crashes of the leader, and lost commits, for SEEDS=1000 from SEED=1 on
-#   make upgrade-test FROM=commit  upgrade that release under load, and roll it back; PROGRAMS=folder if it is built already
-#   make histories  random payments, closes, withdrawals and fee spikes; MINUTES=60, SEED=n, SEEDS=n, ROUNDS=10, THREADS=1, ONLY=ledger|withdrawals
-#   make recoveries  combinations of a lost database, guard, token and channel list, and old images of a whole machine, judged by bitcoind; ONLY=3,5
-#   make older-core-test  the on-chain tests with the replacement rules of Bitcoin Core before 31; builds that bitcoind once
-#   make cold-test  channels from and to an Electrum wallet, also one that is funded after its cancellation
-#   make database-test  switchover, freeze, rewind, voter and restore with the files of deploy/postgres; prints the pauses; THREADS=1
-#   make chaos  random faults in all parts under payments, as root; MINUTES=60, SEED=n, ONLY=clocks, stalls or none; writes a timeline
-#   make day-test  an exchange's day from `holdfast init`: 2,000 payments in 100 channels, of which it funds OURS=80; as root
-#   make interop  channels and payments with LND, Core Lightning and Eclair, which you install; ONLY=lnd, cln or eclair; RESTARTS=30, THREADS=3
-#   make limits-test  drive channels with LND and Core Lightning to their limits; part of `make interop`; ONLY=lnd or cln, MINUTES=20, SEED=n
-#   make gateway-test  LND's clients through KILLS=20 takeovers, ROUNDS=40 of refunds, Schemathesis, and LND's own answers; you install LND, charge-lnd, Chromium and HOLDFAST_RTL=rtl.js
-#   make fuzz  coverage-guided input for each of our parsers, for MINUTES=10 each; SEED=n; ONLY=name chooses some; one on each core, or JOBS=n at once
-#   make package-test, helm-test, aws-test  install the packages, the chart or the stack on simulated machines, as root; the last two upgrade FROM=commit; aws-test takes ONLY=new, failures or upgrade
-#   make sealed-test  boot sealed images under QEMU: attestation, upgrade, tampering, restore; as root; PROGRAMS=folder if they are built already; ONLY=short, dhcp or firmware runs a part; OPTIMIZE=no
-#   make layout-test  follow high-availability.md with a container for each machine, lose each, and rotate; as root; ONLY=short does not rotate
-#   make year-test FROM=commit  install that release from packages, upgrade, rotate everything, lose the machine, retire; as root
+# CONTRIBUTING.md lists the long checks and the benchmarks.
 
 CARGO ?= cargo
 SCRIPTS := deploy/local/scripts
