@@ -2,6 +2,10 @@
 //!
 //! A whole id needs no call. Any other name is looked up, and must fit exactly one id. A payee is never looked up,
 //! because a replica must not decide who is paid.
+//!
+//! A channel has its short channel id (`121x1x2`, `121:1:2` or the number), its funding outpoint and its user channel
+//! id. A payment has its hash, also in Base64. The 16 digits that tables show suffice for a channel, a channel's peer,
+//! and the newest 1000 payments.
 
 use std::{collections::BTreeSet, str::FromStr};
 

@@ -7,6 +7,11 @@
 //! 2. Nobody reads the table until the last move is committed, and nothing moves while somebody reads.
 //! 3. A read that fails is an error of the call.
 //!
+//! The leader moves transactions once in 36 blocks, up to 2,000 in a commit, and payments wait meanwhile. A channel's
+//! transactions stay until four weeks after its last claim. A consolidation stays until its coin is spent, at about 1.1
+//! kB for each merged coin. If a settled transaction also pays an address that the wallet did not watch at the time,
+//! only a rescan finds that coin, and the ledger can differ until then.
+//!
 //! Uses `commit`, `calls`, `ledger` and the wallet.
 
 use std::{

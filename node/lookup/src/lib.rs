@@ -2,6 +2,10 @@
 //!
 //! Only the command line and gateways do that. A replica must not connect wherever a customer tells it to, and an order must
 //! be signed for the payee's own answer, not for one that a replica has passed on.
+//!
+//! For `user@domain`, BIP 353 comes first. If its DNSSEC signatures are wrong, nothing is paid. If the name has no
+//! signed record or the resolver fails, the domain's web server is asked, unless the name begins with `₿`. That needs
+//! HTTPS, and its invoice must be for our amount and, if it has a description hash, for what the service has described.
 
 mod dns;
 mod lnurl;

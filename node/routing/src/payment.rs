@@ -1,4 +1,8 @@
 //! What the pathfinder knows about one payment, and how long that payment waits for a route.
+//!
+//! A channel may be full only for a moment, and a node may only be restarting. So a payment tries full channels again
+//! for six seconds, and waits until an outage is 30 seconds old. If it has more than a minute, it tries full channels
+//! for a quarter of its time, and waits to the end for an offline node.
 
 use std::time::Duration;
 

@@ -12,6 +12,14 @@
 //! | at most 100 sat/vB, or ten times the floor | Eclair refuses more |
 //! | above 10 sat/vB, the rate at most doubles with each block | an LDK peer closes a channel whose rate is far above its estimate |
 //! | a rise waits until every channel that we have funded stays within the signers' limit on fees | LDK gives all those channels the same rate |
+//!
+//! One bitcoind can be wrong or compromised, so the node takes the median of their estimates. With two:
+//!
+//! | for | the node uses |
+//! |---|---|
+//! | a claim with a deadline | the higher rate, because overpaying costs less than missing the deadline |
+//! | a demand on a peer | the lower rate |
+//! | a commitment, a withdrawal or a sweep | its previous rate, moved just far enough to lie between the two. After a start, the lower rate |
 
 mod reports;
 

@@ -1,6 +1,9 @@
 //! The invoices and payments that `import-lnd` has copied. They come before the node's own, and keep LND's indexes.
 //!
 //! The node stores each as LND's message. A seal under the gateways' key keeps a replica from inventing a paid invoice.
+//!
+//! An AMP invoice is listed once. `SubscribeInvoices` reports each payment to it, with that payment's amount in
+//! `amp_invoice_state`.
 
 use std::{collections::BTreeMap, mem};
 

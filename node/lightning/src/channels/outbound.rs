@@ -7,6 +7,9 @@
 //! So in a channel that we have funded, we keep the fee of a commitment with [`CROSSING_HTLCS`] more HTLCs, at twice the
 //! present rate. For example, an idle channel with anchors at 10 sat/vB keeps 9,920 sat. That pays for 15 crossing HTLCs,
 //! or for four while the rate doubles.
+//!
+//! A small channel keeps at most a tenth of its capacity beyond what BOLT 2 asks for, so fewer HTLCs may cross there.
+//! Three HTLCs that cross a rise to more than twice the rate can still close a nearly empty channel.
 
 use std::collections::HashSet;
 

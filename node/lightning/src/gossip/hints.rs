@@ -1,4 +1,7 @@
 //! Chooses the route hints of an invoice. A hint reveals a private channel, so an invoice has one only if payers need it.
+//!
+//! An invoice names up to three. It leaves one out if a public channel can take the whole amount from the rest of the
+//! network, and is at least as large or was opened by us.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

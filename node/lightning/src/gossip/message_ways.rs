@@ -2,6 +2,10 @@
 //!
 //! LND drops the onion messages of a peer that has no channel with it. So a message leaves through a peer with a channel,
 //! and each further hop has a public channel with the one before it. Amounts and fees play no part.
+//!
+//! Until an invoice arrives, the node repeats its request every ten seconds. Repeats also take a second way, and so
+//! does each answer to a further copy of a request. A request or an invoice often needs an onion of 32 kB. By default,
+//! LND takes seven of those at once from a peer, and then two a second.
 
 use std::{
     cmp::Reverse,

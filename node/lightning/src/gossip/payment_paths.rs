@@ -2,6 +2,15 @@
 //!
 //! They give a payer what a BOLT 11 invoice gives: our node if it is public, and the peers that its hints would name. LDK's
 //! own paths leave out each channel that cannot take the whole amount, and may name any private peer.
+//!
+//! Each of those peers gets up to three paths, one for each channel, so that a payer can split a payment. A path shows
+//! its channel's size, and never a balance. Without a public channel, no path reveals our node id. Three things remain:
+//!
+//! - A payer can still learn that id by making the node dial them.
+//! - A further peer appears only when the amount exceeds what the other channels can receive, so a payer who tries many
+//!   amounts can find that threshold.
+//! - A direct peer of a private node can pay through its own channel only if a path begins at it. Others need a BOLT 11
+//!   invoice.
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

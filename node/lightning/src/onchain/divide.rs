@@ -1,4 +1,9 @@
 //! Divides the coins that hold the reserve, when a withdrawal or a funding needs the rest of them.
+//!
+//! Spending such a coin would turn the reserve into unconfirmed change. So a withdrawal that needs it, or over 20 more
+//! inputs without it, is refused with `reserve-unconfirmed`. The node splits the coin with a transaction to itself,
+//! unless a claim with a deadline is waiting for a block. A funding does not wait: it splits the coin itself, and pays
+//! 1.25 times the estimate for 6 blocks.
 
 use std::sync::Arc;
 

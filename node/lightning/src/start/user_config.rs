@@ -1,4 +1,8 @@
 //! LDK's settings for channels.
+//!
+//! The limit on dust is 11,100 sat at 1 sat/vB. It rises with the market, and with a peer's fee rate above 10 sat/vB:
+//! at 50, by about 159,000 sat with anchors, and 16,000 sat without. Without anchors, a higher rate turns larger HTLCs
+//! into dust, so a peer that raises it can close the channel.
 
 use holdfast_model::Acceptance;
 use lightning::util::config::UserConfig;

@@ -1,6 +1,11 @@
 //! Measures the share of the possible payments that get through.
 //!
 //! `HOLDFAST_SAT` runs one of the amounts alone, and `HOLDFAST_TRACE` prints each HTLC.
+//!
+//! Each payer has ten channels, and makes 300 payments. The hops and both retry loops are models. The world has hidden
+//! balances, dead and restarting nodes, stale policies, full HTLC slots and private payees, so it can tell which
+//! payments were possible within the default fee limit. Published figures use a seed that was not used for tuning. For
+//! the payer `lnd`, `HOLDFAST_LND_ROUTER` names your own build of `../lnd/main.go`.
 
 use std::env;
 

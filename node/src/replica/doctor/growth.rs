@@ -1,4 +1,15 @@
 //! Judges what grows with use: how many days each disk and memory will last, and which channels to replace.
+//!
+//! | forecast | used | limit |
+//! |---|---|---|
+//! | `replica-memory`, `signer-memory` | the program's resident memory | its cgroup's, or else the machine's memory |
+//! | `postgres-disk` | the node's database, without the write-ahead log | `doctor.database_space_gb` |
+//! | `signer-disk` | all files on the disk of the signer's `data_dir` | the size of that disk |
+//! | `signer-records` | the fullest part of `rules.max_records_mb` | 100 % |
+//!
+//! The samples survive restarts, in Postgres or in the signer's `data_dir/trends`. The hour after a start does not
+//! count, because caches fill in it. A single jump counts as growth for a day, but a peak of less than an hour does
+//! not.
 
 use std::time::Instant;
 

@@ -1,4 +1,16 @@
 //! Raises the fees of stuck transactions.
+//!
+//! A *merge* replaces all unconfirmed withdrawals and consolidations that are connected by their change with one
+//! transaction. It conflicts with the first of them, so nobody is paid twice.
+//!
+//! - It pays more than the requested rate if it must, to outbid the originals and the transactions in which payees have
+//!   spent them.
+//! - It leaves out the ancestors of a funding or a claim, which must keep their txids.
+//! - It must fit into one standard transaction of 100,000 vB.
+//! - It has a label only if all originals have the same one, and a repeated withdrawal reports the fee of the whole
+//!   merge.
+//! - Before version 31, Bitcoin Core may refuse to replace 14 or more withdrawals. The error then advises to bump the
+//!   newest one alone.
 
 use bdk_wallet::error::CreateTxError;
 use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxOut, Txid, Weight};

@@ -1,4 +1,6 @@
 //! Merges small coins into one, so that payments on dearer days need fewer inputs.
+//!
+//! It leaves the reserve, and coins that would lose half of their value to the fee.
 
 use bitcoin::{FeeRate, Psbt};
 

@@ -3,6 +3,10 @@
 //! Waste is what a choice costs beyond spending the same coins on a usual day: dearer inputs, and either the change or the
 //! surplus that goes to miners. `bdk_coin_select` computes it. Its own search copies all coins at each step. Ours weigh
 //! about the same, so a few passes over the sorted coins find the choices worth comparing.
+//!
+//! The result is the fewest coins that cover the payment, or one more if that avoids change and is cheaper in the long
+//! run. For that comparison, a coin costs up to 10 sat/vB to spend later. Coins that cost more to spend than they are
+//! worth stay, even when the caller sends everything.
 
 use bdk_coin_select::{Candidate, ChangePolicy, CoinSelector, DrainWeights, Replace, Target, TargetFee, TargetOutputs};
 use bdk_wallet::{coin_selection::InsufficientFunds, error::CreateTxError};

@@ -1,4 +1,21 @@
 //! Builds payments, which may use chosen coins or send everything.
+//!
+//! A payment never spends:
+//!
+//! - a coin that pays for a channel's close, until the close has six confirmations;
+//! - an immature coinbase output;
+//! - an unconfirmed coin that someone else can take back, such as a deposit or the money of a closed channel;
+//! - the unconfirmed change of a replacement, because a miner may still take the original. After a restore, the same
+//!   holds for each transaction that the backup lacks.
+//!
+//! It spends other unconfirmed change only if confirmed coins would need over three inputs more, or over 20 for a
+//! channel's funding. A funding never spends the change of an unconfirmed withdrawal, because no bump could then
+//! replace that withdrawal.
+//!
+//! The caller must wait for a block (`change-unconfirmed`) if change that it may not spend yet would save over three
+//! inputs and 1 % of the amount. The same holds if it needs a coin that a claim or an unsent transaction holds, the
+//! change of a transaction that the mempool has dropped, or change beyond bitcoind's limit on connected transactions.
+//! That limit is 101,000 vB and 64 transactions, or 25 before Bitcoin Core 31.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,16 @@
 //! `holdfast drill`: exercises each protection of a running deployment, and moves no money.
 //!
 //! - [`rehearsals`]: the signers, the standbys and the channel export; [`handover`]: the failover; [`alert`]: the alerts.
+//!
+//! | step | what it proves |
+//! |---|---|
+//! | `signer` | this signer answers, is not paused, and can write its records |
+//! | `custody`, `watchtower`, `standby`, `channel-export` | that self-test passes now |
+//! | `doctor` | appears only if the doctor finds a fault that makes a switchover unsafe |
+//! | `channel-backup` | the saved backup opens, and has every channel |
+//! | `handover` | a standby takes the lead, with as many usable channels as before. It is skipped after a failed step, because the next leader might not start |
+//! | `restart` | the old leader, which exits at a handover, comes back as a standby |
+//! | `alert` | Alertmanager accepts `HoldfastDrill`, and no silence holds it back. A muted route or a broken receiver passes too |
 
 mod alert;
 mod handover;

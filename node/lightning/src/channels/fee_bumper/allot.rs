@@ -1,4 +1,7 @@
 //! Shares the wallet's coins among the claims. Plain functions over plain data.
+//!
+//! A claim holds a whole coin until it confirms, and the nearest deadline chooses first. If the coins do not suffice, a
+//! claim bids all but 330 sat of them. Without any coin, the commitment goes out alone.
 
 use std::{cmp::Reverse, collections::HashMap};
 

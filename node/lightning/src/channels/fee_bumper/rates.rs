@@ -1,4 +1,8 @@
 //! Decides which fee rate a claim bids. Plain functions over plain data; rates are in satoshi per 1000 weight units.
+//!
+//! A claim with a deadline first bids the estimate for 6 blocks, but at most half of its limit. After each block that
+//! leaves it out, the bid rises by the same factor, so that it reaches the limit two blocks before the deadline. A new
+//! leader continues from the last bid.
 
 use holdfast_chain::{MAX_FEE_RATE, MOST_UNCHECKED_LAG, unhurried_budget_sat};
 use holdfast_wallet::Bid;
