@@ -57,10 +57,10 @@ fn a_confined_signer_runs_with_its_guard_in_postgres() {
     site.fails(&["run", "--config", "file.toml"], 69, "is empty");
 }
 
-/// Runs the commands of docs/how-to/several-signers.md.
+/// Runs the commands of docs/how-to/postgres.md.
 #[test]
 fn the_documented_commands_prepare_a_database() {
-    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/several-signers.md")).unwrap();
+    let page = fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/how-to/postgres.md")).unwrap();
     let (_, block) = page[page.find("### On any other Postgres").unwrap()..].split_once("```sh\n").unwrap();
     let (commands, _) = block.split_once("```").unwrap();
     let server = wait(Server::start(&[]));

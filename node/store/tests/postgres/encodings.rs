@@ -109,7 +109,7 @@ async fn p9_in_every_encoding_texts_come_back_unchanged_and_stay_apart() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p9_the_documented_commands_convert_a_database() {
-    let page = include_str!("../../../../docs/how-to/upgrade.md");
+    let page = include_str!("../../../../CHANGELOG.md");
     let (_, section) = page.split_once("## Convert the database to UTF8").unwrap();
     let blocks: Vec<&str> = section.split("```").collect();
     let (script, output) = (blocks[1].strip_prefix("sh").unwrap(), blocks[3].strip_prefix("text").unwrap());
