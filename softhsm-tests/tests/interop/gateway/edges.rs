@@ -26,7 +26,7 @@ use crate::{
 const DEPOSITS_SAT: [i64; 4] = [10_001, 10_002, 10_004, 10_008];
 const SEND: &str = "POST /v2/router/send";
 
-/// Parts of the names of those requests whose answers differ, and the reason. lnd-api.md has each of them.
+/// Parts of the names of those requests whose answers differ, and the reason. lnd-api.md sends its readers here.
 const DIFFERENCES: &[(&[&str], &str)] = &[
     (
         &["/v1/utxos?min_confs=-1&max_confs=2", "/v2/wallet/utxos min_confs=-1", "/v1/transactions min_confs=-1"],
