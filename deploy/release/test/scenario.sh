@@ -37,7 +37,7 @@ packages_are_complete() {
   id "${SERVICES[@]}" >/dev/null
   systemd-analyze verify "${SERVICES[@]/%/.service}" holdfast-export.timer
   /usr/share/holdfast/postgres/setup.sh --help >/dev/null
-  ls /usr/share/holdfast/{examples/holdfast-signer.service.d/file.conf,pkcs11/softhsm/make-token.sh,docs/how-to/doctor.md} >/dev/null
+  ls /usr/share/holdfast/{examples/holdfast-signer.service.d/file.conf,pkcs11/softhsm/make-token.sh,docs/how-to/monitor.md} >/dev/null
 }
 
 five_commands_to_a_paid_shop() {

@@ -88,13 +88,13 @@ const NO_SCREENER: Check = Check {
     name: "screener-none",
     severity: Risk,
     risk: "the node accepts channels unscreened",
-    remedy: "start your program, and check its token: docs/how-to/screening.md",
+    remedy: "start your program, and check its token: docs/how-to/peers.md#screen-new-channels",
 };
 const LATE: Check = Check {
     name: "screener-late",
     severity: Outage,
     risk: "the node refuses the channels that peers open",
-    remedy: "restart your program: docs/how-to/screening.md",
+    remedy: "restart your program: docs/how-to/peers.md#screen-new-channels",
 };
 
 #[cfg(test)]

@@ -174,13 +174,13 @@ const HISTORY: Check = Check {
     name: "channel-history",
     severity: Risk,
     risk: "it grows with each payment, in every replica's memory. Takeovers slow down, and its close holds up payments",
-    remedy: "the leader moves it out within hours. If not, replace the channel: docs/how-to/doctor.md#replace-a-channel",
+    remedy: "the leader moves it out within hours. If not, replace the channel: docs/how-to/monitor.md#replace-a-channel",
 };
 const HTLCS: Check = Check {
     name: "channel-htlcs",
     severity: Risk,
     risk: "a watchtower would search them for minutes to punish the peer, while its other claims wait",
-    remedy: "open a new channel, and close this one: docs/how-to/doctor.md#replace-a-channel",
+    remedy: "open a new channel, and close this one: docs/how-to/monitor.md#replace-a-channel",
 };
 const REPLICA_MEMORY: Resource = Resource {
     noun: "its memory",
@@ -189,7 +189,7 @@ const REPLICA_MEMORY: Resource = Resource {
         name: "replica-memory",
         severity: Risk,
         risk: "the kernel will kill it, and the other replicas hold the same channel histories",
-        remedy: "give the replicas more memory, and replace large channels: docs/how-to/doctor.md#replace-a-channel",
+        remedy: "give the replicas more memory, and replace large channels: docs/how-to/monitor.md#replace-a-channel",
     },
 };
 const DATABASE: Resource = Resource {

@@ -23,7 +23,7 @@ const DAMAGED: Check = Check {
     name: "channel-history-damaged",
     severity: Risk,
     risk: "if the peer publishes one of those states, only a watchtower can take its HTLCs",
-    remedy: "open a new channel, and close this one: docs/how-to/doctor.md#replace-a-channel",
+    remedy: "open a new channel, and close this one: docs/how-to/monitor.md#replace-a-channel",
 };
 
 #[derive(Default)]

@@ -180,13 +180,13 @@ const CRASHING: Check = Check {
     name: "leader-crashes",
     severity: Outage,
     risk: "payments wait, while the leader still watches the chain",
-    remedy: "read the last leader's log, and report the crash: docs/how-to/crashes.md",
+    remedy: "read the last leader's log, and report the crash: docs/how-to/alerts.md#see-what-is-in-quarantine",
 };
 const SET_ASIDE: Check = Check {
     name: "quarantine",
     severity: Risk,
     risk: "its payments wait, and a peer's channels close if an HTLC expires",
-    remedy: "report the crash. `holdfast quarantine release NAME` takes it back: docs/how-to/crashes.md",
+    remedy: "report the crash. `holdfast quarantine release NAME` takes it back: docs/how-to/alerts.md#see-what-is-in-quarantine",
 };
 const BEHIND: Check = Check {
     name: "database-behind",
@@ -245,7 +245,7 @@ const DRAINED: Check = Check {
     name: "channels-funder-drained",
     severity: Risk,
     risk: "you can send only a few hundred sat at a time through such a channel, whatever your balance",
-    remedy: "wait until fees fall, or close it: docs/reference/channels.md#what-a-channel-can-send",
+    remedy: "wait until fees fall, or close it: docs/how-to/channels.md#what-a-channel-can-send",
 };
 const FULL: Check = Check {
     name: "channel-slots",
@@ -269,11 +269,11 @@ const ADDRESSES: Check = Check {
     name: "addresses-unpaid",
     severity: Risk,
     risk: "new customers get no deposit address",
-    remedy: "take an address for yourself with `holdfast address`, and pay a small amount to it: docs/reference/wallet.md",
+    remedy: "take an address for yourself with `holdfast address`, and pay a small amount to it: docs/how-to/wallet.md",
 };
 const NO_ADDRESSES: Check = Check {
     remedy: "pay a small amount to the first of `holdfast wallet addresses`, which counts as a deposit of its owner: \
-        docs/reference/wallet.md",
+        docs/how-to/wallet.md",
     ..ADDRESSES
 };
 const STANDBY: Check = Check {
@@ -286,7 +286,7 @@ const GRAPH: Check = Check {
     name: "graph-stale",
     severity: Risk,
     risk: "payments to anybody but your peers find no route",
-    remedy: "connect to a public node. The leader's log says if bitcoind cannot check channels: docs/how-to/routing.md",
+    remedy: "connect to a public node. The leader's log says if bitcoind cannot check channels: docs/how-to/payments.md#tune-routing",
 };
 const LEDGER: Check = Check {
     name: "ledger",
@@ -317,7 +317,7 @@ const CLAIMS: Check = Check {
     name: "claims",
     severity: Outage,
     risk: "they may miss their deadlines, and you lose their HTLCs",
-    remedy: "send coins to the wallet now: docs/explanation/fees.md",
+    remedy: "send coins to the wallet now: docs/reference/fees.md",
 };
 const UNCHECKED: Check = Check {
     name: "reserve-unchecked",

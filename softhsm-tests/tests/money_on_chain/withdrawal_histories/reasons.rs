@@ -1,6 +1,6 @@
 //! Confirms the reason of a refusal from the facts. A reason that is not listed here is a finding.
 //!
-//! The thresholds are those of `docs/reference/wallet.md`, and the sizes are upper bounds.
+//! The thresholds are those of `node/wallet/src/spending/spend.rs`, and the sizes are upper bounds.
 
 use std::collections::BTreeSet;
 
