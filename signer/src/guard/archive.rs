@@ -1,4 +1,20 @@
 //! Moves records to the store's archive, and reads them there. [The rules](crate::rules::archive) choose them.
+//!
+//! | record | why the signers need it | kept |
+//! |---|---|---|
+//! | an HTLC of a revoked commitment | a penalty must take every output | until its channel has closed |
+//! | the amount of an unpaid invoice | a smaller payment must not get its receipt | for ever |
+//! | an invoice, or a payment to us | for the receipt | 15 days after the payment and the invoice's expiry |
+//! | an order, and its outcome | it must not pay twice | a day or two |
+//! | the idempotency key of a withdrawal on chain or to an offer | the same | 90 days |
+//!
+//! Each takes about 50 bytes, and an order about 200. They are authenticated like all other records.
+//!
+//! An index stays in memory, so that a new payment does not wait for the disk. That of the unpaid invoices grows to
+//! 134 MB, on top of `max_records_mb`. Beyond 200 million of them, receipts take longer.
+//!
+//! A penalty must not wait for Postgres. So if the guard is there, each watchtower also copies the archived HTLCs into
+//! the folder `archive-copy` in its `data_dir`, within seconds. That folder needs no backup.
 
 mod expiring;
 mod unpaid;
