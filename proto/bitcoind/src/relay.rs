@@ -1,4 +1,4 @@
-//! Finds the options with which a bitcoind would refuse our claims. docs/reference/bitcoind.md lists all that matter.
+//! Finds the options with which a bitcoind would refuse our claims. docs/how-to/bitcoinds.md lists all that matter.
 //!
 //! `getmempoolinfo` reports most of them. Bitcoin Core does not report `dustrelayfee`, so the caller shows it a
 //! [transaction](anchor_probe) with anchors.

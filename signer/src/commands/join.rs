@@ -24,7 +24,7 @@ use super::{
 Example:
   holdfast-signer join --config /etc/holdfast/signer.toml
 
-First give this machine access to the keys. docs/how-to/several-signers.md shows how for each backend.")]
+First give this machine access to the keys. docs/how-to/high-availability.md shows how for each backend.")]
 pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     refuse_node(&config.data_dir)?;
     if let GuardConfig::Embedded = config.guard {
         let why = "has no shared guard: several signers need [guard] backend = \"postgres\"; see \
-                   docs/how-to/several-signers.md";
+                   docs/how-to/high-availability.md#several-signers";
         return Err(Failure::new(Exit::Config, format!("{} {why}", args.config.display())));
     }
     require_custody(&config)?;

@@ -56,7 +56,7 @@ fn configure(site: &Site, name: &str, data_dir: &str, guard: &str) {
     site.configure(name, data_dir, "regtest", &custody);
 }
 
-/// Follows docs/how-to/several-signers.md, and back again.
+/// Follows docs/how-to/high-availability.md#several-signers, and back again.
 #[test]
 fn a_node_moves_to_two_signers_and_back_to_one() {
     let site = Site::new();

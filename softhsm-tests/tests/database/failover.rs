@@ -55,7 +55,7 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
     }
 }
 
-/// Prints the pauses that docs/how-to/operate.md reports. `HOLDFAST_ROUNDS` repeats the faults.
+/// Prints the pauses that docs/explanation/leadership.md reports. `HOLDFAST_ROUNDS` repeats the faults.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make database-test"]
 async fn p7_switchovers_kills_and_freezes_only_pause_payments() {

@@ -66,7 +66,7 @@ pub async fn peers(peers: &[Counterparty], ended: &[Ended]) -> Result<()> {
     Ok(())
 }
 
-/// Waits until a payout is in the mempool, and returns its fee. As docs/reference/limits.md says, a transaction that splits
+/// Waits until a payout is in the mempool, and returns its fee. As docs/how-to/limits.md says, a transaction that splits
 /// our coins also counts with the fee for spending each additional one.
 pub async fn fee_sat(exchange: &Exchange<'_>, txid: &str) -> Result<u64> {
     /// A P2WPKH input at the defended rate.

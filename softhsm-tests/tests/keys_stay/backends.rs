@@ -1,5 +1,5 @@
 //! One story on every custody backend. Two signers and two replicas pay, lose the leader, lose a signer, and pay again.
-//! Then custody is away for a while, and the node resumes as `docs/explanation/custody.md` says.
+//! Then custody is away for a while, and the node resumes as `docs/how-to/custody/keys.md` says.
 
 use std::{
     fs,

@@ -58,7 +58,7 @@ pub fn parse<T>(
 /// A record exists, but does not parse. The parser's own message is left out, because it can quote a secret.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the record {namespace}/{name} is damaged: repair it in the table holdfast.kv, as docs/reference/recovery.md describes"
+    "the record {namespace}/{name} is damaged: repair it in the table holdfast.kv, as docs/how-to/recover.md describes"
 )]
 pub struct Damaged {
     pub namespace: String,

@@ -82,7 +82,7 @@ const RELAY: Check = Check {
     name: "bitcoind-relay",
     severity: Risk,
     risk: "it may refuse a force-close, a claim or a fee bump",
-    remedy: "remove these options from its configuration: docs/reference/bitcoind.md",
+    remedy: "remove these options from its configuration: docs/how-to/bitcoinds.md#relay-options",
 };
 const OLD: Check = Check {
     name: "bitcoind-old",

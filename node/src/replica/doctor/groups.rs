@@ -85,7 +85,7 @@ fn compare_with_first(check: &Check, kind: &str, machines: &[(String, Fingerprin
     all
 }
 
-const SAME_SETTINGS: &str = "give all of them the same settings: docs/how-to/autoscaling.md#change-a-setting";
+const SAME_SETTINGS: &str = "give all of them the same settings: docs/how-to/high-availability.md#change-a-setting";
 const REPLICA_DIFFERS: Check = Check {
     name: "replica-differs",
     severity: Risk,
@@ -97,7 +97,7 @@ const TWIN: Check = Check {
     severity: Risk,
     risk: "if a copy leads and advertises its original's address, calls miss the leader",
     remedy: "stop the copy, or give it its own name and api.advertise: \
-             docs/how-to/autoscaling.md#give-each-replica-its-own-name",
+             docs/how-to/high-availability.md#give-each-replica-its-own-name",
 };
 const FRONT_DIFFERS: Check = Check {
     name: "front-differs",

@@ -37,13 +37,13 @@ const DOWN: Check = Check {
     name: "guard-down",
     severity: Outage,
     risk: "the signers wait if it is the primary or the last synchronous standby",
-    remedy: "start it, or promote its standby: docs/how-to/several-signers.md#when-a-server-is-unavailable",
+    remedy: "start it, or promote its standby: docs/how-to/postgres.md#operate-it",
 };
 const OLD_PRIMARY: Check = Check {
     name: "guard-old-primary",
     severity: Risk,
     risk: "a signer that reaches only this server finds an old copy of the guard",
-    remedy: "stop it, and make it a standby: docs/how-to/several-signers.md#when-a-server-is-unavailable",
+    remedy: "stop it, and make it a standby: docs/how-to/postgres.md#operate-it",
 };
 
 #[cfg(test)]

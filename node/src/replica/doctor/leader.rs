@@ -203,7 +203,7 @@ const LISTENING: Check = Check {
     name: "listening",
     severity: Outage,
     risk: "payments and withdrawals wait, because a peer may still prove that this node is an old copy",
-    remedy: "wait up to a minute: docs/reference/recovery.md",
+    remedy: "wait up to a minute: docs/how-to/recover.md#after-a-long-outage",
 };
 const UNDECIDED: Check = Check {
     name: "database-undecided",

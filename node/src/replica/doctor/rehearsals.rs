@@ -91,7 +91,7 @@ const WATCHTOWER: Check = Check {
     name: "watchtower-rehearsal",
     severity: Risk,
     risk: "neither the watchtower nor a rescue could close each channel",
-    remedy: "for a channel, make a payment through it, which renews its record. For bitcoind, see docs/reference/bitcoind.md",
+    remedy: "for a channel, make a payment through it, which renews its record. For bitcoind, see docs/how-to/bitcoinds.md",
 };
 const CUSTODY: Check = Check {
     name: "custody-rehearsal",
