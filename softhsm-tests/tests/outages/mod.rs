@@ -3,6 +3,7 @@
 
 mod losses;
 mod lost_database;
+pub mod newer_than_backup;
 mod old_backup;
 mod old_image;
 mod pauses;

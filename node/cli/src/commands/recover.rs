@@ -252,7 +252,7 @@ impl Survey {
                 self.shows_loss(),
                 "holdfast-signer rescue --keep-channels",
                 "last, to find the coins of channels that peers have closed and that are in no list. If your own node \
-                 had force-closed one that the database does not show as closed, only a full rescue brings it back",
+                 had force-closed such a channel, only a full rescue brings it back",
             ),
         ];
         steps.into_iter().filter(|(applies, ..)| *applies).map(|(_, command, when)| (command, when)).collect()

@@ -4,6 +4,8 @@
 //! transaction again nor finds our outputs once it is mined again, so outputs with a contest delay would never be
 //! swept. So the node keeps these transactions, broadcasts those that a reorganisation removed until they are mined
 //! again, and then asks the monitors for our outputs.
+//!
+//! A commitment also stays until [a recovery](super::recovery) has examined it, because it may be newer than its monitor.
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
@@ -11,6 +13,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid, block::Header, consensus};
+use holdfast_encoding::is_commitment;
 use holdfast_model::KvKey;
 use lightning::{
     chain::{BestBlock, Listen, transaction::TransactionData},
@@ -45,6 +48,8 @@ struct Record {
     place: u32,
     /// Whether a reorganisation ever removed it from the chain.
     reorganised: bool,
+    /// It is not stored, so each leader examines the recent commitments again.
+    is_examined: bool,
     tx: Transaction,
 }
 
@@ -83,7 +88,8 @@ impl ChannelSpends {
                 continue;
             }
             let reorganised = known.is_some_and(|record| record.reorganised);
-            let record = Record { height: Some(height), place, reorganised, tx: tx.clone() };
+            let is_examined = known.is_some_and(|record| record.is_examined);
+            let record = Record { height: Some(height), place, reorganised, is_examined, tx: tx.clone() };
             if known != Some(&record) {
                 self.write(&txid, &record);
                 records.insert(txid, record);
@@ -91,7 +97,8 @@ impl ChannelSpends {
         }
         records.retain(|txid, record| {
             let depth = FINAL_AFTER + if record.reorganised { CONTEST_DELAY } else { 0 };
-            let keep = record.height.is_none_or(|confirmed| height < confirmed.saturating_add(depth));
+            let is_recent = record.height.is_none_or(|confirmed| height < confirmed.saturating_add(depth));
+            let keep = is_recent || record.awaits_examination();
             if !keep {
                 self.forget(txid);
             }
@@ -110,6 +117,19 @@ impl ChannelSpends {
     /// The transactions that a block has.
     pub fn confirmed(&self) -> Vec<Transaction> {
         self.records().values().filter(|record| record.height.is_some()).map(|record| record.tx.clone()).collect()
+    }
+
+    /// The commitments in blocks that no recovery has examined yet, with their heights.
+    pub fn unexamined(&self) -> Vec<(Transaction, u32)> {
+        let records = self.records();
+        let waiting = records.values().filter(|record| record.awaits_examination());
+        waiting.filter_map(|record| Some((record.tx.clone(), record.height?))).collect()
+    }
+
+    pub fn set_examined(&self, txid: Txid, is_examined: bool) {
+        if let Some(record) = self.records().get_mut(&txid) {
+            record.is_examined = is_examined;
+        }
     }
 
     /// Shows each transaction that a block has, with that block's height.
@@ -218,6 +238,10 @@ impl Listen for SpendsListener {
 }
 
 impl Record {
+    fn awaits_examination(&self) -> bool {
+        !self.is_examined && is_commitment(&self.tx)
+    }
+
     fn encode(&self) -> Vec<u8> {
         let height = self.height.unwrap_or(u32::MAX);
         [
@@ -238,6 +262,7 @@ impl Record {
             height: (height != u32::MAX).then_some(height),
             place: u32::from_be_bytes(*place),
             reorganised: *reorganised == 1,
+            is_examined: false,
             tx: consensus::deserialize(tx).ok()?,
         })
     }
@@ -245,7 +270,7 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
-    use bitcoin::{Amount, TxIn, TxOut, absolute::LockTime, hashes::Hash, transaction::Version};
+    use bitcoin::{Amount, Sequence, TxIn, TxOut, absolute::LockTime, hashes::Hash, transaction::Version};
 
     use super::*;
 
@@ -297,6 +322,21 @@ mod tests {
         spends.block_connected([], 11 + FINAL_AFTER, &watched);
         assert_eq!(spends.records().len(), 1, "reorganised transactions are kept longer");
         spends.block_connected([], 10 + FINAL_AFTER + CONTEST_DELAY, &watched);
+        assert!(spends.records().is_empty());
+    }
+
+    #[test]
+    fn p6_a_commitment_outlasts_any_number_of_blocks_until_it_is_examined() {
+        let funding = OutPoint { txid: Txid::from_byte_array([7; 32]), vout: 1 };
+        let mut commitment = spend(funding, 0x2000_0001);
+        commitment.input[0].sequence = Sequence(0x8000_0001);
+        let spends = ChannelSpends::load(&HashMap::new(), Arc::new(BufferedKv::new(Arc::default(), []))).unwrap();
+        spends.block_connected([&commitment], 10, &[funding].into());
+        spends.block_connected([], 10 + FINAL_AFTER, &HashSet::new());
+        let spends = reloaded(&spends);
+        assert_eq!(spends.unexamined(), [(commitment.clone(), 10)]);
+        spends.set_examined(commitment.compute_txid(), true);
+        spends.block_connected([], 11 + FINAL_AFTER, &HashSet::new());
         assert!(spends.records().is_empty());
     }
 }

@@ -17,7 +17,7 @@ use lightning::{
 };
 
 use super::{Books, Ledger, LedgerParts, coin};
-use crate::commit::queue::CommitLock;
+use crate::{channels::recovery::record, commit::queue::CommitLock};
 
 /// An account is at rest while this does not change.
 #[derive(Clone, Debug, PartialEq)]
@@ -80,7 +80,7 @@ impl OpenChannel {
 impl Ledger {
     /// `None` in the middle of a reorganisation, or while transactions wait to be booked.
     pub(super) fn holdings(&self, _: &CommitLock<'_>) -> Option<BTreeMap<Account, Holding>> {
-        let LedgerParts { manager, monitors, sweeper, wallet, spends, unfunded, .. } = &self.parts;
+        let LedgerParts { manager, monitors, sweeper, wallet, spends, unfunded, kv, .. } = &self.parts;
         let tip = manager.current_best_block();
         let mut open: HashMap<_, _> = manager.list_channels().into_iter().map(|one| (one.channel_id, one)).collect();
         let Books { journal, channels } = &*self.books();
@@ -95,6 +95,8 @@ impl Ledger {
                 }
                 // LDK does not notice a reorganisation of more than six blocks.
                 _ if reorganised.iter().any(|tx| book.is_spent_by(tx)) => Holding::Closing,
+                // The monitor finds nothing in a commitment that is newer than the database.
+                _ if record::may_find_more(kv, *id) => Holding::Closing,
                 (Ok(monitor), None) => {
                     let is_deep = |(_, height, _): &(_, u32, _)| height + ANTI_REORG_DELAY <= tip.height + 1;
                     let left_sat: Option<u64> = unfunded.left_in(&monitor).iter().map(certain_sat).sum();

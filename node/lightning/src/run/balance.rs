@@ -31,6 +31,7 @@ impl LightningNode {
         let open: HashSet<ChannelId> = channels.iter().map(|channel| channel.channel_id).collect();
         let (mut lightning_sat, mut of_open, mut of_closed) = (0u64, Vec::new(), Vec::new());
         let unpaid = self.channels.fundings.unpaid_channels();
+        let recoveries = self.recoveries.all();
         for id in self.monitors.list_monitors().into_iter().filter(|id| !unpaid.contains(id)) {
             let Ok(monitor) = self.monitors.get_monitor(id) else { continue };
             // The wallet counts the coins of a funding that cannot confirm, and our share of a stale channel is unknown.
@@ -38,8 +39,9 @@ impl LightningNode {
                 continue;
             }
             if !open.contains(&id) {
-                // The wallet counts what a cooperative close pays to it.
-                if !self.onchain.wallet.has_spend_of(monitor.get_funding_txo().into_bitcoin_outpoint()) {
+                // The wallet counts what a cooperative close pays to it, and a recovery what the monitor does not know.
+                let funding = monitor.get_funding_txo().into_bitcoin_outpoint();
+                if !self.onchain.wallet.has_spend_of(funding) && !recoveries.iter().any(|(of, _)| *of == id) {
                     of_closed.extend(self.channels.unfunded.left_in(&monitor));
                 }
                 continue;
@@ -58,7 +60,7 @@ impl LightningNode {
             }
         }
         let unswept_sat: u64 = self.sweeper.tracked_spendable_outputs().iter().map(|o| self.unswept_sat(o)).sum();
-        let found_sat: u64 = self.recoveries.all().iter().map(|(_, recovery)| recovery.found_sat()).sum();
+        let found_sat: u64 = recoveries.iter().map(|(_, recovery)| recovery.found_sat()).sum();
         let closing_sat = claimable_sat(&of_closed, &of_open) + unswept_sat + found_sat;
         let usable = || channels.iter().filter(|channel| channel.is_usable);
         let reserve = self.channels.reserve_state();

@@ -31,7 +31,7 @@ use super::{
 };
 use crate::{
     calls::Calls,
-    channels::unfunded::Unfunded,
+    channels::{spends::ChannelSpends, unfunded::Unfunded},
     commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},
@@ -60,6 +60,7 @@ pub struct RecoveryParts {
     pub bitcoind: Arc<Bitcoind>,
     pub asked: Arc<Asked>,
     pub unfunded: Arc<Unfunded>,
+    pub spends: Arc<ChannelSpends>,
 }
 
 /// The channels that are being recovered.
@@ -75,17 +76,51 @@ pub struct Recoveries {
 pub(super) type Sweep = (SpendableOutputDescriptor, u32);
 
 /// What a closing transaction holds for us.
-struct Findings {
+pub(super) struct Findings {
     how: outputs::CloseKind,
     ours: Vec<(u32, bitcoin::TxOut, outputs::Owner)>,
     htlcs: Vec<u32>,
+    /// Whether the guard has the channel's parameters. Only those find our outputs in a commitment of our own.
+    pub has_record: bool,
+}
+
+impl Findings {
+    pub fn is_empty(&self) -> bool {
+        self.ours.is_empty() && self.htlcs.is_empty()
+    }
+
+    pub fn into_close(self, tx: &Transaction, height: u32, block: BlockHash) -> Close {
+        let Self { how, ours, htlcs, .. } = self;
+        let outputs = ours.into_iter().map(|(vout, output, owner)| FoundOutput {
+            txid: None,
+            vout,
+            value_sat: output.value.to_sat(),
+            takes: match owner {
+                outputs::Owner::Wallet => Takes::Wallet,
+                outputs::Owner::Sweep { .. } => Takes::Sweeper,
+            },
+            sweep: None,
+        });
+        let (transaction, txid) = (consensus::encode::serialize_hex(tx), tx.compute_txid());
+        Close {
+            transaction,
+            txid,
+            height,
+            block,
+            how,
+            outputs: outputs.collect(),
+            given: false,
+            htlcs,
+            htlcs_through: 0,
+        }
+    }
 }
 
 impl Recoveries {
     /// `kv` is the store's content at the start.
     pub fn load(kv: &HashMap<KvKey, Vec<u8>>, parts: RecoveryParts) -> Result<Self, RecoveryError> {
         let records: BTreeMap<_, _> = record::load(kv)?.into_iter().collect();
-        for (channel, recovery) in &records {
+        for (channel, recovery) in records.iter().filter(|(_, recovery)| !recovery.has_monitor) {
             if let Ok(parsed) = recovery.parsed_entry(*channel) {
                 parts.asked.recovers(*channel, parsed.peer);
             }
@@ -125,6 +160,7 @@ impl Recoveries {
                     for (channel, recovery) in self.all() {
                         self.follow(channel, recovery, tip, &outbox).await?;
                     }
+                    self.find_newer_closes().await?;
                     seen = Some(tip.block_hash);
                 }
                 self.search().await
@@ -188,10 +224,15 @@ impl Recoveries {
             bitcoind.height().await? >= close.height && bitcoind.block_hash(close.height).await? == close.block;
         if !in_chain {
             tracing::info!(%channel, txid = %close.txid, "a reorganisation removed the transaction that closed this lost channel");
-            recovery.reorganised();
-            self.parts.asked.recovers(channel, parsed.peer);
-            self.change(channel, recovery, true);
-            // The next round broadcasts it again.
+            if recovery.has_monitor {
+                self.remove(&channel);
+                self.parts.spends.set_examined(close.txid, false);
+            } else {
+                recovery.reorganised();
+                self.parts.asked.recovers(channel, parsed.peer);
+                self.change(channel, recovery, true);
+            }
+            // The next round broadcasts it again, or finds it in another block.
             self.look();
             return Ok(());
         }
@@ -246,24 +287,11 @@ impl Recoveries {
 
     fn found(&self, parsed: &ParsedEntry, mut recovery: Recovery, tx: &Transaction, height: u32, block: BlockHash) {
         // This asks the signer, which may be unavailable, so it must not hold a lock.
-        let Findings { how, ours, htlcs } = block_in_place(|| self.examine(parsed, tx));
-        let outputs = ours.iter().map(|(vout, output, takes)| FoundOutput {
-            txid: None,
-            vout: *vout,
-            value_sat: output.value.to_sat(),
-            takes: match takes {
-                outputs::Owner::Wallet => Takes::Wallet,
-                outputs::Owner::Sweep { .. } => Takes::Sweeper,
-            },
-            sweep: None,
-        });
-        let txid = tx.compute_txid();
-        let outputs: Vec<_> = outputs.collect();
+        let close = block_in_place(|| self.examine(parsed, tx)).into_close(tx, height, block);
+        let Close { txid, how, outputs, .. } = &close;
         let ours_sat: u64 = outputs.iter().map(|ours| ours.value_sat).sum();
         tracing::info!(channel = %parsed.channel, %txid, height, ?how, ours_sat, "found the transaction that closed a lost channel");
-        let transaction = consensus::encode::serialize_hex(tx);
-        recovery.close =
-            Some(Close { transaction, txid, height, block, how, outputs, given: false, htlcs, htlcs_through: 0 });
+        recovery.close = Some(close);
         (recovery.search, recovery.taken_back, recovery.seen) = (None, None, true);
         self.change(parsed.channel, recovery, true);
         self.parts.asked.closed(&parsed.channel);
@@ -300,11 +328,14 @@ impl Recoveries {
     /// Decides who takes an output of ours from the block at `height`. If that is the sweeper, adds it to `sweeps`.
     pub(super) async fn takes(&self, owner: outputs::Owner, height: u32, sweeps: &mut Vec<Sweep>) -> io::Result<Takes> {
         let outputs::Owner::Sweep { descriptor, after_blocks } = owner else { return Ok(Takes::Wallet) };
+        // The sweeper spends several outputs together, so one input that is spent, or that it has under two descriptors,
+        // would keep its transactions from ever confirming.
+        let outpoint = descriptor.spendable_outpoint();
         let tracked = self.parts.sweeper.tracked_spendable_outputs();
-        let is_known = tracked.iter().any(|tracked| tracked.descriptor == *descriptor);
-        // The sweeper spends several outputs together, so one spent input would keep its transactions from ever
-        // confirming.
-        if !is_known && !self.is_unspent(descriptor.spendable_outpoint().into_bitcoin_outpoint()).await? {
+        if tracked.iter().any(|tracked| tracked.descriptor.spendable_outpoint() == outpoint) {
+            return Ok(Takes::Sweeper);
+        }
+        if !self.is_unspent(outpoint.into_bitcoin_outpoint()).await? {
             return Ok(Takes::Nobody);
         }
         sweeps.push((*descriptor, height + after_blocks));
@@ -353,7 +384,7 @@ impl Recoveries {
     }
 
     /// Blocks while the signer is unavailable.
-    fn examine(&self, parsed: &ParsedEntry, tx: &Transaction) -> Findings {
+    pub(super) fn examine(&self, parsed: &ParsedEntry, tx: &Transaction) -> Findings {
         let RecoveryParts { keys, wallet, .. } = &self.parts;
         let ((channel, point), info) = (self.lost_channel(parsed), keys.info());
         let scripts = OtherScripts {
@@ -363,7 +394,7 @@ impl Recoveries {
             },
         };
         let (how, ours) = outputs::find(&channel, tx, &scripts, &point);
-        Findings { how, ours, htlcs: outputs::htlcs(&channel, tx, &point) }
+        Findings { how, ours, htlcs: outputs::htlcs(&channel, tx, &point), has_record: channel.recorded.is_some() }
     }
 
     /// The channel's keys, and a function for our per-commitment points. Both block while the signer is unavailable.
@@ -415,6 +446,15 @@ impl Recoveries {
                     self.save(&channel, &recovery);
                 }
                 *record = recovery;
+            });
+        });
+    }
+
+    fn remove(&self, channel: &ChannelId) {
+        block_in_place(|| {
+            self.parts.calls.queue().with_state(|_| {
+                self.records().remove(channel);
+                self.parts.kv.delete(NAMESPACE, &hex::encode(channel.0));
             });
         });
     }

@@ -6,10 +6,13 @@
 //! the transaction that spends the funding output ([`keeper`]), finds our outputs in it ([`outputs`]), and gives them
 //! to the sweeper. A commitment of our own may also pay us through its [`htlcs`]. The [`record`] of each finding is
 //! committed together with the action taken, so any leader can continue.
+//!
+//! After a restore, the node begins a recovery by itself for each of its [`newer_closes`].
 
 pub mod asked;
 mod calls;
 mod htlcs;
 pub mod keeper;
+mod newer_closes;
 mod outputs;
 pub mod record;

@@ -12,7 +12,12 @@ use lightning::ln::types::ChannelId;
 use serde::{Deserialize, Serialize};
 
 use super::outputs::{ANCHOR_SAT, CloseKind};
-use crate::{calls::limits, commit::stored, ldk::Sweeper, peers::storage::entry::BackupEntry};
+use crate::{
+    calls::limits,
+    commit::{kv::BufferedKv, stored},
+    ldk::Sweeper,
+    peers::storage::entry::BackupEntry,
+};
 
 /// The namespace of the records, by channel id in hex.
 pub const NAMESPACE: &str = "channel-recovery";
@@ -49,6 +54,9 @@ pub struct Recovery {
     /// The node id in the backup, if ours is another one. The peer knows only that id.
     #[serde(default)]
     pub former_node: Option<String>,
+    /// Whether the database has an older state of the channel, whose monitor handles any other close than this one.
+    #[serde(default)]
+    pub has_monitor: bool,
 }
 
 /// A search for the transaction that spends the funding output, from the chain's tip downwards.
@@ -137,6 +145,12 @@ pub fn unfinished(records: Vec<(String, Vec<u8>)>) -> Result<Vec<v1::ChannelBack
     Ok(entries)
 }
 
+/// Whether the channel has a recovery that may still give the sweeper an output.
+pub fn may_find_more(kv: &BufferedKv, channel: ChannelId) -> bool {
+    let recovery: Option<Recovery> = stored::read_or_skip(kv, NAMESPACE, &hex::encode(channel.0), stored::json);
+    recovery.is_some_and(|recovery| recovery.close.is_none_or(|close| !close.given || !close.htlcs.is_empty()))
+}
+
 impl ParsedEntry {
     /// Errors name the channel and the field.
     pub fn parse(wire: &v1::ChannelBackupEntry) -> Result<Self, Error> {
@@ -192,6 +206,7 @@ impl Recovery {
             close: None,
             taken_back: None,
             former_node: None,
+            has_monitor: false,
         }
     }
 

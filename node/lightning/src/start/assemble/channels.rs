@@ -177,7 +177,7 @@ pub fn recoveries(
     settled: Arc<Settled>,
     asked: Arc<Asked>,
 ) -> Result<Arc<Recoveries>, StartError> {
-    let Core { shared, records, wallet, chain_monitor, manager, sweeper, .. } = &common.core;
+    let Core { shared, records, wallet, memory, chain_monitor, manager, sweeper, .. } = &common.core;
     let Shared { network, keys, bitcoind, kv, .. } = shared;
     let parts = RecoveryParts {
         manager: manager.clone(),
@@ -193,6 +193,7 @@ pub fn recoveries(
         settled,
         asked,
         unfunded: common.unfunded.clone(),
+        spends: memory.spends.clone(),
     };
     Ok(Arc::new(Recoveries::load(records, parts)?))
 }
