@@ -10,6 +10,7 @@ use holdfast_local::{Deployment, Probe, web};
 use holdfast_proto::node::v1::{self, ChannelState};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
+    coins::scan,
     onchain::outpoint,
     rest::{Rest, text},
 };
@@ -129,6 +130,43 @@ async fn p6_a_second_restore_holds_a_withdrawal_as_the_first_did() -> Result<()>
         assert_eq!(scene.ok(&send)["txid"], sent["txid"]);
         scene.ok(&["database", "decide", "--rest", "--failed"]);
     }
+    Ok(())
+}
+
+/// The wallet has one coin, so a new withdrawal would take that of the lost one, which the mempool has dropped.
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_one_output_never_counts_for_a_lost_withdrawal_and_an_equal_new_one() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["bob"]).durable(false)).await?;
+    scene.fund_all(1, Amount::from_sat(1_000_000)).await?;
+    let payee = scene.bob().new_address().await?.to_string();
+    let send = |key| ["wallet", "send", &payee, "100000sat", "--idempotency-key", key];
+    let lose = async |key| {
+        scene.stop_replicas()?;
+        let old = scene.postgres().back_up().await?;
+        scene.start_replicas().await?;
+        scene.unconfirmed(text(&scene.ok(&send(key))["txid"]).parse()?).await?;
+        scene.stop_replicas()?;
+        scene.bitcoind().forget_mempool().await?;
+        scene.postgres().restore(&old).await?;
+        scene.start_replicas().await?;
+        anyhow::Ok(scene.ok(&["database", "accept-loss", "--yes"]))
+    };
+    let pay = async |key| scene.confirm(&[text(&scene.ok(&send(key))["txid"]).parse()?]).await;
+    let is_in_doubt = |key| scene.cli(&send(key)).status.code() == Some(75);
+
+    lose("lost").await?;
+    assert!(is_in_doubt("new"));
+    pay("lost").await?;
+    scene.ok(&["database", "decide", "--rest", "--failed"]);
+    pay("new").await?;
+
+    // This one is repeated too late.
+    lose("forgotten").await?;
+    scene.ok(&["database", "decide", "--rest", "--failed"]);
+    pay("rival").await?;
+    assert!(is_in_doubt("forgotten"), "its rival's output counts for it too");
+    let paid = scan(scene.bitcoind(), json!([format!("addr({payee})")])).await?;
+    assert_eq!(paid["unspents"].as_array().map(Vec::len), Some(3));
     Ok(())
 }
 

@@ -398,11 +398,12 @@ impl<'a> Player<'a> {
             self.scene.ok(&["database", "accept-loss", "--yes"]);
         }
         self.judge.is_loss_open = false;
-        self.repeat_all(Rate::Lowest, |it, _| it.is_accepted || it.is_in_doubt).await?;
+        self.repeat_all(Rate::Lowest, |it, _| it.is_accepted).await?;
         if is_behind {
             self.scene.ok(&["database", "decide", "--rest", "--failed"]);
         }
-        Ok(())
+        // Those that were never signed count as new, and so have waited for the decision.
+        self.repeat_all(Rate::Lowest, |it, _| it.is_in_doubt && !it.is_accepted).await
     }
 
     async fn boot(&mut self) -> Result<()> {

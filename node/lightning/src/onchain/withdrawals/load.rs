@@ -6,6 +6,7 @@ use holdfast_wallet::Pays;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 use super::{
+    origins,
     record::{Withdrawal, failure_mark},
     request::{Payees, Request},
     state::{Facts, KeyFact, Loss, OrderFacts, Tie},
@@ -50,6 +51,7 @@ impl Onchain {
         let (restore, order) = (&self.channels.restore, &request.message.order);
         let loss = restore.loss_accepted_ms().map(|_| Loss {
             may_hide_request: order.is_empty() && request.key.is_some() && restore.is_undecided(),
+            is_undecided: restore.is_undecided(),
             may_lack_orders: restore.may_lack_orders(),
         });
         let outcome = match self.calls.outcome_of_order(order).await {
@@ -68,7 +70,7 @@ impl Onchain {
             let earlier = coin.map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
             let candidates = Vec::from_iter(signed.into_iter().chain(earlier));
             let _held = self.settled.recall_versions(&candidates).await?;
-            facts.found = self.adopt_lost(&request.payees, candidates);
+            facts.found = self.adopt_lost(&request.payees, signed, candidates);
         }
         if let (Some(coin), Some(signed), None) = (coin, signed, facts.found) {
             let spent = self.wallet.double_spent().get(&coin.txid).map(|it| it.confirmations);
@@ -84,7 +86,8 @@ impl Onchain {
     }
 
     /// Returns the wallet's version of an order's transaction, if that pays all that the request asks for.
-    fn adopt_lost(&self, payees: &Payees, candidates: Vec<Txid>) -> Option<Txid> {
+    /// `signed` is the last transaction that the signers have signed for the order.
+    fn adopt_lost(&self, payees: &Payees, signed: Option<Txid>, candidates: Vec<Txid>) -> Option<Txid> {
         let pays_all = |txid: &Txid| {
             self.wallet.sent(*txid).is_some_and(|(tx, _)| match payees.pays() {
                 Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
@@ -92,7 +95,8 @@ impl Onchain {
             })
         };
         let versions = candidates.into_iter().filter(pays_all);
-        let txid = versions.filter_map(|txid| self.paying(txid).ok()).find(|txid| self.wallet.knows(*txid))?;
+        let may_count = |txid: &Txid| self.wallet.knows(*txid) && !origins::serves_others(&self.kv, *txid, signed);
+        let txid = versions.filter_map(|txid| self.paying(txid).ok()).find(may_count)?;
         let (tx, _) = self.wallet.sent(txid)?;
         // The wallet could not tell it from a funding. A merge stays irreplaceable, because its originals may be lost.
         if !self.is_send(txid) && self.wallet.payee_count(&tx) == payees.scripts().count() {

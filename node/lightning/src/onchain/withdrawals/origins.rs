@@ -34,6 +34,14 @@ pub(super) fn are_unrelated(kv: &BufferedKv, one: Txid, other: Txid) -> bool {
     first_versions(kv, one).zip(first_versions(kv, other)).is_some_and(|(one, other)| one.is_disjoint(&other))
 }
 
+/// Whether the records prove that a transaction serves only other requests than a lost one, for whose order the signers
+/// have last signed `signed`. A record is committed with its request's key, so no lost request has one.
+pub(super) fn serves_others(kv: &BufferedKv, txid: Txid, signed: Option<Txid>) -> bool {
+    // A request without a key can repeat an order that the database knows.
+    let own = signed.and_then(|signed| first_versions(kv, signed)).unwrap_or_default();
+    first_versions(kv, txid).is_some_and(|served| served.is_disjoint(&own))
+}
+
 /// Returns the first version of each withdrawal that a transaction pays, unless a record on the way is missing.
 fn first_versions(kv: &BufferedKv, txid: Txid) -> Option<BTreeSet<Txid>> {
     let (mut firsts, mut open) = (BTreeSet::new(), vec![txid]);
@@ -80,6 +88,11 @@ mod tests {
         }
         for other in [bump, merge, lost, mixed, rebuilt, child] {
             assert!(!are_unrelated(&kv, a, other) && !are_unrelated(&kv, other, a), "{other}");
+        }
+        for (txid, signed, expected) in
+            [(b, lost, true), (merge, lost, true), (bump, a, false), (mixed, lost, false), (rebuilt, lost, false)]
+        {
+            assert_eq!(serves_others(&kv, txid, Some(signed)), expected, "{txid}");
         }
     }
 }

@@ -10,7 +10,7 @@
 //! | `Beaten` | all known versions have lost a coin, but one may still confirm | `UNAVAILABLE` | no |
 //! | `Failed` | its key is closed, or it has been beaten for six blocks | is refused | yes |
 //! | `Lost` | nothing is stored, but its order is tied to a coin | spends that coin, or hears "may be sent" | no |
-//! | `Undecided` | lost records may have sent it | "may be sent" | no |
+//! | `Undecided` | lost records may have sent it, or it is new while a loss is undecided | "may be sent" | no |
 //! | `Taken` | the key belongs to another request | is refused | yes |
 //!
 //! Four rarer facts lead to these states too:
@@ -97,6 +97,12 @@ fn by_order(order: OrderFacts) -> State {
             let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
             State::Undecided(may_be_done(format!("the lost guard may have signed this withdrawal: {remedy}")))
         }
+        // It could take the coin of a lost withdrawal that the mempool has dropped. If both pay the same amount to the
+        // same address, one output would then count for both.
+        (OrderState::Unknown | OrderState::Unpaid, None, None) if loss.is_undecided => State::Undecided(may_be_done(
+            "new withdrawals wait until the lost ones were repeated: repeat this one after an operator has run \
+             `holdfast database decide --rest --failed`",
+        )),
         (OrderState::Uncertain, ..) => State::Undecided(may_be_sent("the signers cannot tell")),
         (_, Some(paying), _) => State::Sent { first: paying, paying },
         (_, None, Some(tie)) => by_tie(&tie),
@@ -204,6 +210,8 @@ pub(super) struct OrderFacts {
 pub(super) struct Loss {
     /// The request has no order by which the signers could know it, and no operator has decided on the rest.
     pub may_hide_request: bool,
+    /// No operator has decided on the rest, so clients may still have to repeat lost withdrawals.
+    pub is_undecided: bool,
     /// The guard has gone back in time too.
     pub may_lack_orders: bool,
 }

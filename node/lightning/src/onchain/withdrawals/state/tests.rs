@@ -3,7 +3,8 @@ use holdfast_proto::doubt::MayBeDone;
 
 use super::*;
 
-const LOSS: Option<Loss> = Some(Loss { may_hide_request: false, may_lack_orders: false });
+const DECIDED: Loss = Loss { may_hide_request: false, is_undecided: false, may_lack_orders: false };
+const UNDECIDED: Loss = Loss { is_undecided: true, ..DECIDED };
 
 fn txid() -> Txid {
     Txid::from_byte_array([1; 32])
@@ -62,26 +63,26 @@ fn a_signed_withdrawal_has_failed_only_when_no_version_can_confirm() {
 
 #[test]
 fn p6_an_order_that_may_have_paid_begins_nothing_new_after_a_loss() {
-    type Row = (fn() -> OrderFacts, [&'static str; 3]);
-    // Without a loss, after one of the database, and after one of the guard too.
+    type Row = (fn() -> OrderFacts, [&'static str; 4]);
+    // Without a loss, after one of the database, while that is undecided, and after one of the guard too.
     let table: [Row; 10] = [
-        (|| told(OrderState::Unknown), ["new", "new", "undecided"]),
-        (|| told(OrderState::Unpaid), ["new", "new", "undecided"]),
-        (|| told(OrderState::InUse), ["new", "undecided", "undecided"]),
-        (|| told(OrderState::CarriedOut), ["new", "undecided", "undecided"]),
-        (|| told(OrderState::Uncertain), ["new", "undecided", "undecided"]),
-        (refused, ["new", "undecided", "undecided"]),
-        (|| tied(|_| ()), ["lost", "lost", "lost"]),
-        (|| tied(|tie| tie.is_in_mempool = true), ["undecided", "undecided", "undecided"]),
-        (|| tied(|tie| tie.is_in_wallet = true), ["new", "lost", "lost"]),
-        (|| tied(|tie| tie.is_coin_gone = true), ["failed", "lost", "lost"]),
+        (|| told(OrderState::Unknown), ["new", "new", "undecided", "undecided"]),
+        (|| told(OrderState::Unpaid), ["new", "new", "undecided", "undecided"]),
+        (|| told(OrderState::InUse), ["new", "undecided", "undecided", "undecided"]),
+        (|| told(OrderState::CarriedOut), ["new", "undecided", "undecided", "undecided"]),
+        (|| told(OrderState::Uncertain), ["new", "undecided", "undecided", "undecided"]),
+        (refused, ["new", "undecided", "undecided", "undecided"]),
+        (|| tied(|_| ()), ["lost"; 4]),
+        (|| tied(|tie| tie.is_in_mempool = true), ["undecided"; 4]),
+        (|| tied(|tie| tie.is_in_wallet = true), ["new", "lost", "lost", "lost"]),
+        (|| tied(|tie| tie.is_coin_gone = true), ["failed", "lost", "lost", "lost"]),
     ];
-    let losses = [None, LOSS, Some(Loss { may_hide_request: false, may_lack_orders: true })];
+    let losses = [None, Some(DECIDED), Some(UNDECIDED), Some(Loss { may_lack_orders: true, ..UNDECIDED })];
     for (row, (order, expected)) in table.into_iter().enumerate() {
         let states = losses.map(|loss| state(Facts { order: OrderFacts { loss, ..order() }, ..Facts::default() }));
         assert_eq!(states, expected, "row {row}");
     }
-    let loss = Some(Loss { may_hide_request: true, may_lack_orders: false });
+    let loss = Some(Loss { may_hide_request: true, ..UNDECIDED });
     assert_eq!(state(Facts { order: OrderFacts { loss, ..OrderFacts::default() }, ..Facts::default() }), "undecided");
 }
 
@@ -102,7 +103,7 @@ fn p6_the_signers_overrule_a_record_that_a_restore_has_set_back() {
         (Status::Sent, "", ["pending", "pending", "sent", "undecided"]),
     ] {
         let states = orders.map(|order| {
-            let order = OrderFacts { loss: LOSS, ..order() };
+            let order = OrderFacts { loss: Some(DECIDED), ..order() };
             state(Facts { key: KeyFact::Unused, record: record(status, rule), order })
         });
         assert_eq!(states, expected, "{status:?} {rule}");
