@@ -1,7 +1,6 @@
 //! The replica's bitcoinds as one: each question goes to those that can answer it, and gets the best answer.
 
 use std::{
-    collections::BTreeSet,
     io,
     sync::Arc,
     time::{Duration, Instant},
@@ -9,9 +8,9 @@ use std::{
 
 use bitcoin::{
     Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid, Witness,
-    consensus::encode::{deserialize_hex, serialize_hex},
+    consensus::encode::serialize_hex,
 };
-use holdfast_bitcoind::{Endpoint, Failure, Method, NOT_FOUND, Rpc, printable};
+use holdfast_bitcoind::{Endpoint, Failure, Method, Rpc, printable};
 use lightning::chain::BestBlock;
 use lightning_block_sync::{
     AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError, gossip::UtxoSource,
@@ -22,6 +21,7 @@ use tokio::{runtime::Handle, task::JoinSet, time::timeout};
 
 use crate::{
     fleet::{self, Audit, Fleet, SCAN, Sent},
+    mempool::{self, found},
     position::Position,
     replacement::{self, Evicted},
     view::{Info, Status, View},
@@ -43,8 +43,6 @@ pub struct Unspent {
 
 /// How long [`Bitcoind::ask_all`] waits for a first answer.
 const FIRST_ANSWER: Duration = Duration::from_secs(3);
-/// How many coins [`Bitcoind::spenders`] names in one request.
-const COINS_AT_ONCE: usize = 1000;
 
 impl Bitcoind {
     /// Starts to check each bitcoind. All connections run on `runtime`. It follows the chain after [`Self::resume`].
@@ -230,37 +228,46 @@ impl Bitcoind {
         Ok(self.fleet.each_until(self.fleet.synced().await?, ask, Option::is_some).await?.iter().any(Option::is_some))
     }
 
-    /// All transactions in the mempool of the first synced bitcoind, those with the highest fee rates first.
+    /// All transactions in the first mempool that is loaded, those with the highest fee rates first.
     pub async fn mempool(&self) -> io::Result<Vec<Txid>> {
-        let ask = |rpc: Rpc| async move { rpc.call(Method::GetRawMempool, &[]).await };
+        let ask = |rpc: Rpc| async move {
+            mempool::must_be_loaded(&rpc).await?;
+            rpc.call(Method::GetRawMempool, &[]).await
+        };
         self.fleet.first(self.fleet.synced().await?, ask).await
     }
 
     /// Those of the transactions that are still in that mempool.
     pub async fn unconfirmed(&self, txids: &[Txid]) -> io::Result<Vec<Transaction>> {
-        self.fleet.first(self.fleet.synced().await?, move |rpc| transactions(rpc, txids)).await
-    }
-
-    /// The transactions in that mempool that spend any of these coins, and that bitcoind's height after it has answered.
-    /// So each spend that it knew before is either among them, or in a block up to that height.
-    pub async fn spenders(&self, coins: &[OutPoint]) -> io::Result<(Vec<Transaction>, u32)> {
-        #[derive(Deserialize)]
-        struct Coin {
-            spendingtxid: Option<Txid>,
-        }
         let ask = move |rpc: Rpc| async move {
-            let mut txids = BTreeSet::new();
-            for some in coins.chunks(COINS_AT_ONCE) {
-                let params = [some.iter().map(|coin| json!({ "txid": coin.txid, "vout": coin.vout })).collect()];
-                let answers: Vec<Coin> = rpc.call(Method::GetTxSpendingPrevout, &params).await?;
-                txids.extend(answers.into_iter().filter_map(|coin| coin.spendingtxid));
-            }
-            let txids = Vec::from_iter(txids);
-            let found = if txids.is_empty() { Vec::new() } else { transactions(rpc.clone(), &txids).await? };
-            let Info { blocks, .. } = rpc.call(Method::GetBlockchainInfo, &[]).await?;
-            Ok((found, blocks))
+            mempool::must_be_loaded(&rpc).await?;
+            mempool::transactions(&rpc, txids).await
         };
         self.fleet.first(self.fleet.synced().await?, ask).await
+    }
+
+    /// The transactions in any mempool that spend any of these coins, and the height after the answers. So each spend that
+    /// an answering bitcoind knew before is either among them, or in a block up to that height. Fails unless one of those
+    /// mempools was loaded. A bitcoind can invent a transaction, so check their signatures.
+    pub async fn spenders(&self, coins: &[OutPoint]) -> io::Result<(Vec<Transaction>, u32)> {
+        let ask = move |rpc: Rpc| async move {
+            let was_loaded = mempool::is_loaded(&rpc).await?;
+            let found = mempool::spenders(&rpc, coins).await?;
+            self.follow_tip_of(&rpc).await?;
+            Ok((was_loaded, found))
+        };
+        let answers = self.fleet.each(self.fleet.synced().await?, ask).await?;
+        if !answers.iter().any(|(was_loaded, _)| *was_loaded) {
+            return Err(io::Error::other(mempool::LOADING));
+        }
+        Ok((answers.into_iter().flat_map(|(_, found)| found).collect(), self.height().await?))
+    }
+
+    /// Waits a moment until our chain has this bitcoind's newest block.
+    async fn follow_tip_of(&self, rpc: &Rpc) -> Result<(), Failure> {
+        let Info { best, .. } = rpc.call(Method::GetBlockchainInfo, &[]).await?;
+        let is_ours = |view: &View| view.is_in_chain(best).then_some(());
+        self.fleet.soon(is_ours).await.map_err(|_| Failure::Away(format!("its block {best} is not in our chain")))
     }
 
     /// One result from each synced bitcoind that answers within about two seconds, and at least one.
@@ -321,38 +328,12 @@ impl UtxoSource for Bitcoind {
             if rpc.call::<Option<Value>>(Method::GetTxOut, &txout(outpoint)).await?.is_some() {
                 return Ok(true);
             }
-            let Info { best, .. } = rpc.call(Method::GetBlockchainInfo, &[]).await?;
-            let is_ours = |view: &View| view.is_in_chain(best).then_some(false);
-            self.fleet.soon(is_ours).await.map_err(|_| Failure::Away(format!("its block {best} is not in our chain")))
+            self.follow_tip_of(&rpc).await.map(|()| false)
         };
         Box::pin(async move {
             let members = self.fleet.synced().await.map_err(BlockSourceError::transient)?;
             Ok(!self.fleet.each(members, ask).await.map_err(BlockSourceError::transient)?.contains(&false))
         })
-    }
-}
-
-async fn transactions(rpc: Rpc, txids: &[Txid]) -> Result<Vec<Transaction>, Failure> {
-    let (mut parts, mut raw) = (vec![txids], Vec::new());
-    while let Some(part) = parts.pop() {
-        match rpc.batch::<String>(Method::GetRawTransaction, part.iter().map(|txid| json!([txid])).collect()).await {
-            Ok(answers) => {
-                for answer in answers {
-                    raw.extend(found(answer)?);
-                }
-            }
-            Err(Failure::TooLarge(_)) if part.len() > 1 => parts.extend(part.chunks(part.len().div_ceil(8))),
-            Err(failure) => return Err(failure),
-        }
-    }
-    let parse = |raw: &String| deserialize_hex(raw).map_err(|_| Failure::Lie("sent a malformed transaction".into()));
-    rpc.compute(move || raw.iter().map(parse).collect()).await
-}
-
-fn found<T>(answer: Result<T, Failure>) -> Result<Option<T>, Failure> {
-    match answer {
-        Err(Failure::Refused { code: NOT_FOUND, .. }) => Ok(None),
-        other => other.map(Some),
     }
 }
 

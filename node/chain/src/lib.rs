@@ -9,6 +9,7 @@ mod broadcast;
 mod fees;
 mod fleet;
 mod headers;
+mod mempool;
 mod position;
 mod replacement;
 mod summary;

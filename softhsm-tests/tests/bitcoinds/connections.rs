@@ -42,7 +42,7 @@ async fn a_slow_audit_finds_each_call_that_a_proxy_refuses() {
     let proxy = Proxy::start(network.bitcoind(), None).await;
     let client = network.client(&[endpoint(network.bitcoind(), proxy.address)]).await;
     proxy.answer(|method, _| match method {
-        "submitpackage" => Some(Answer::Status(403)),
+        "submitpackage" | "gettxspendingprevout" => Some(Answer::Status(403)),
         "sendrawtransaction" => Some(Answer::Error(-32601, "Method not found")),
         // The client repeats this call with pauses, for longer than a caller waits for the audit.
         "estimatesmartfee" => Some(Answer::Status(503)),
@@ -51,7 +51,7 @@ async fn a_slow_audit_finds_each_call_that_a_proxy_refuses() {
     let audit = async || Ok(client.audit().await.pop().map_or(Probe::Waiting("no answer".into()), Probe::Ready));
     let mut forbidden = network.wait_for("an audit", PROMPT, audit).await.unwrap().forbidden;
     forbidden.sort_unstable();
-    assert_eq!(forbidden, ["estimatesmartfee", "sendrawtransaction", "submitpackage"]);
+    assert_eq!(forbidden, ["estimatesmartfee", "gettxspendingprevout", "sendrawtransaction", "submitpackage"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

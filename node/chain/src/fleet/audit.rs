@@ -57,8 +57,7 @@ async fn renew(member: Member, _turn: OwnedMutexGuard<()>) {
 async fn audit(member: &Member) -> Option<Audit> {
     let mut forbidden = Vec::new();
     for &method in Method::ALL.iter() {
-        // Only signers make that one.
-        if method != Method::GetTxSpendingPrevout && !allows(member, method).await? {
+        if !allows(member, method).await? {
             forbidden.push(method.name());
         }
     }

@@ -7,6 +7,7 @@ pub mod deposits;
 pub mod graph;
 pub mod history;
 pub mod mempool;
+mod signatures;
 pub mod unconfirmed;
 pub mod unknown;
 pub mod view;

@@ -106,7 +106,7 @@ impl Onchain {
     /// Shows the wallet those transactions that it lacks, and returns whether it has taken any.
     fn adopt(&self, mut transactions: Vec<Transaction>) -> bool {
         let is_known = |tx: &Transaction| self.wallet.sent(tx.compute_txid()).is_some();
-        transactions.retain(|tx| !is_known(tx));
+        transactions.retain(|tx| !is_known(tx) && !self.wallet.is_forged(tx));
         for tx in &transactions {
             self.calls.queue().with_state(|_| self.wallet.saw_in_mempool(tx));
         }
