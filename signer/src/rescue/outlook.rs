@@ -10,6 +10,7 @@ use super::{
     channel::{Channel, HalfSigned},
     claims::{Claim, Claims, Key, sweep},
     deadlines::{Payments, Stake, Timing},
+    reserve::SPIKE,
 };
 pub(super) use crate::rules::bound::watch::{CHILD, CLAIM, COIN, HTLC, SWEEP};
 
@@ -30,7 +31,7 @@ pub struct Outlook {
     pub reserve_needed: Amount,
     /// By output: the height at which its task was first found due.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
-    pub(super) is_guard_away: bool,
+    pub(crate) is_guard_away: bool,
 }
 
 /// One step of one channel.
@@ -65,6 +66,17 @@ impl Outlook {
     /// The tasks for the next block.
     pub fn due(&self) -> impl Iterator<Item = &Task> {
         self.tasks.iter().filter(|task| task.from <= self.height + 1)
+    }
+
+    /// Whether the reserve pays for the open channels during a spike, and for the claims that closed ones still need.
+    pub fn has_enough_reserve(&self) -> bool {
+        let needs_coin = |task: &&Task| {
+            task.channel.has_anchors()
+                && matches!(&task.work, Work::Claim(claim) if matches!(claim.key, Key::OurHtlc(_)))
+        };
+        let claims = self.tasks.iter().filter(needs_coin).count() as u64;
+        let reserve: Amount = self.reserve.iter().map(|(_, coin)| coin.value).sum();
+        reserve > Amount::ZERO && reserve >= self.reserve_needed + fee(SPIKE, CLAIM * claims)
     }
 
     /// Adds our remaining claims on a closed channel.

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// The reserve should last through a spike to this rate.
-const SPIKE: FeeRate = FeeRate::from_sat_per_vb_u32(300);
+pub(super) const SPIKE: FeeRate = FeeRate::from_sat_per_vb_u32(300);
 /// For how many blocks a reorganisation could bring a spent coin back.
 const REMEMBERED: u32 = 144;
 /// So many coins fit into a standard transaction.

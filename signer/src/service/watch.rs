@@ -30,6 +30,7 @@ use crate::{
     bitcoind::{Bitcoind, BitcoindConfig},
     memory::on_clean_stack,
     rescue::{self, Chain, Outcome, Rescue, Scope, Task, reserve},
+    rules::bound::watch::note_readiness,
 };
 
 /// How often to ask for a new block.
@@ -139,6 +140,14 @@ impl SignerCore {
         }
     }
 
+    /// Tells all signers whether they may leave claims to the watchtower once the day's fees are used up.
+    pub fn report_watchtower(&self, is_ready: bool) -> Result<(), Error> {
+        self.guard.decide_first(|draft| {
+            note_readiness(draft, is_ready);
+            Ok(())
+        })
+    }
+
     /// A rescue with the signer's own keys and records.
     pub fn rescue<'a>(&'a self, bitcoind: &'a Bitcoind, scope: Scope) -> Rescue<'a> {
         let Self { network, keys, guard, rules, .. } = self;
@@ -219,10 +228,14 @@ impl Watchtower {
         self.last = match last {
             Some((hash, at)) if hash == tip.hash && at.elapsed() < ROUND => last,
             _ => {
-                on_clean_stack(|| self.round(core))?;
+                let can_defend = on_clean_stack(|| self.round(core))?;
                 core.metrics.watch.watchtower_height.set(tip.height.into());
                 // A quiet round makes only some of the calls that a defence needs.
                 self.forbidden = self.bitcoind.forbidden()?;
+                if let Some(can_defend) = can_defend {
+                    // If this fails, the last report expires.
+                    let _ = core.report_watchtower(can_defend && self.forbidden.is_empty());
+                }
                 Some((tip.hash, Instant::now()))
             }
         };
@@ -247,7 +260,9 @@ impl Watchtower {
         Ok(true)
     }
 
-    fn round(&mut self, core: &SignerCore) -> Result<(), Error> {
+    /// Returns whether it could make all its claims, and has the reserve for those to come. `None` while it knows only a
+    /// part of the reserve, or cannot reach the guard.
+    fn round(&mut self, core: &SignerCore) -> Result<Option<bool>, Error> {
         let (rescue, metrics) = (core.rescue(&self.bitcoind, Scope::Deadlines), &core.metrics);
         let feerate = rescue::estimate(&self.bitcoind, core.network, &core.rules)?;
         let outlook = rescue.look(&mut self.chain, feerate)?;
@@ -278,7 +293,9 @@ impl Watchtower {
         });
         metrics.watch.stuck.set(stuck);
         self.told = told;
-        result
+        result?;
+        let is_known = self.chain.reserve.is_complete() && !outlook.is_guard_away;
+        Ok(is_known.then(|| stuck == 0 && outlook.has_enough_reserve()))
     }
 }
 

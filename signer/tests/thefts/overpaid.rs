@@ -37,6 +37,7 @@ fn he_burns_payments_day_after_day() {
     world.agree(of, |terms| PAYMENTS.fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
     world.publish(of, THEIRS, 1).unwrap();
     for day in 0..2 {
+        world.signer().report_watchtower(true).unwrap();
         let claims = dear_claims(&mut world, of);
         assert_eq!(claims.len() as u64, DAILY_FEES_SAT[1] / FEE_SAT);
         world.mine(claims);
@@ -45,6 +46,31 @@ fn he_burns_payments_day_after_day() {
         world.order_payment(100 + day, BTC).unwrap();
         world.agree(payee, |terms| terms.outgoing(100 + day, BTC)).unwrap();
         world.move_clock(24);
+    }
+}
+
+#[test]
+fn the_allowance_pays_for_claims_beyond_their_budget_unless_a_watchtower_is_ready() {
+    let budgeted = DAILY_FEES_SAT[1] / FEE_SAT;
+    // The watchtower's reports, and the hours since the last one.
+    for (reports, hours, is_ready) in [
+        (&[][..], 0, false),
+        (&[true], 0, true),
+        (&[true, false], 0, false),
+        (&[false, true], 0, true),
+        (&[true], 1, false),
+    ] {
+        let mut world = as_installed();
+        let of = world.channel(0, BTC);
+        world.agree(of, |terms| PAYMENTS.fold(terms, |terms, payment| terms.incoming(payment, SAT))).unwrap();
+        world.publish(of, THEIRS, 1).unwrap();
+        reports.iter().for_each(|is_ready| world.signer().report_watchtower(*is_ready).unwrap());
+        world.move_clock(hours);
+        world.restart();
+        let claims = dear_claims(&mut world, of).len() as u64;
+        // The allowance has room for one more.
+        assert_eq!(claims, budgeted + u64::from(!is_ready), "{reports:?}, {hours} hours ago");
+        assert_eq!(world.status().spent_today_sat == 0, is_ready);
     }
 }
 
@@ -61,6 +87,7 @@ fn the_watchtower_claims_a_deposit_for_which_the_leader_has_no_budget() {
         assert_eq!(world.show_preimages(&[2]), [hash_of(1)]);
         assert_eq!(world.show_preimages(if is_shown { &[1] } else { &[] }).is_empty(), is_shown);
         world.publish(of, THEIRS, 1).unwrap();
+        world.signer().report_watchtower(true).unwrap();
         if is_shown {
             stopped_by("onchain-fee", world.signed_claims(of, |_| true).remove(0).map(drop));
         }
@@ -81,6 +108,7 @@ fn he_pays_a_dear_claim_with_another_coin() {
         world.publish(of, side, 1).unwrap();
         world.rules.onchain_daily_deadline_fee_sat = 950_000;
         world.restart();
+        world.signer().report_watchtower(true).unwrap();
         let (channel, htlc) = (&world.channels[of].channel, world.unspent_htlcs(of).remove(0));
         let built = channel.build(side, 1, &world.channels[of].signed[side as usize][1].terms).unwrap();
         let home =

@@ -14,6 +14,7 @@ use crate::{
     bound::{
         Bound,
         quota::{self, Need},
+        watch,
     },
     notes::Tally,
     orders::{LASTING_MS, Purpose},
@@ -31,8 +32,10 @@ pub fn daily_limits_sat(limits: &RulesConfig) -> [u64; 2] {
     Bound::of(limits).map_or(configured, |bound| bound.budgets().fees_sat)
 }
 
-/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit, unless there is a
-/// deadline and a bound: anybody can cause such fees, and the watchtower makes the claims that are refused.
+/// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit.
+///
+/// Anybody can cause fees with a deadline. So the allowance does not pay those while a watchtower [is ready](watch::is_ready)
+/// to make the claims that are refused.
 pub fn charge(
     books: &mut dyn Books,
     limits: &RulesConfig,
@@ -107,7 +110,7 @@ fn charge_to(
         let shrunk = books.bound().map_or("", |_| ", as far as rules.max_daily_loss_sat has room for it");
         pass.refuse(Rule::OnchainFee, format!("today's fees would exceed {limit_sat}sat (rules.{key}{shrunk}){and}"))
     };
-    if excess_msat > 0 && urgency == Urgency::Deadline && books.bound().is_some() {
+    if excess_msat > 0 && urgency == Urgency::Deadline && watch::is_ready(books) {
         return is_too_much("");
     }
     // A client of LND's API can name no fee limit, and its next attempt may not spend the coin that the pass names.

@@ -364,3 +364,21 @@ fn the_wallet_does_not_know_the_reserve() {
     let withdrawal = reserve::withdrawal(reserve, &node.bitcoind, home, FEERATE);
     assert_eq!(node.bitcoind.send(&withdrawal.unwrap().unwrap()), Ok(crate::bitcoind::Sent::Accepted));
 }
+
+/// A closed channel no longer counts in `reserve_needed`, but the claims of its HTLCs still need coins.
+#[test]
+fn a_reserve_is_enough_only_if_it_also_pays_for_the_claims_of_closed_channels() {
+    let node = Node::with_watchtower();
+    let scene = Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 18)]);
+    let mut chain = node.restart();
+    for is_closed in [false, true] {
+        assert_eq!(scene.is_closed(), is_closed);
+        let mut outlook = node.rescue().look(&mut chain, FeeRate::from_sat_per_vb_u32(10)).unwrap();
+        assert_eq!(outlook.reserve_needed == Amount::ZERO, is_closed);
+        assert!(outlook.has_enough_reserve());
+        outlook.reserve.truncate(1);
+        outlook.reserve[0].1.value = Amount::from_sat(10_000);
+        assert!(!outlook.has_enough_reserve());
+        scene.round(&mut chain);
+    }
+}
