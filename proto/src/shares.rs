@@ -5,8 +5,7 @@
 
 use crate::signer::v1::{GetStatusResponse, Limit, Loss};
 
-/// Signers before 0.6 stop each kind of work when the risk budget's use reaches one of these five percentages. Later
-/// ones use only [`EXPOSED`], for the largest channel without anchors of a node that has no `rules.channel_places`.
+/// No signer uses these five percentages any more. They are a part of this crate's released interface.
 pub const FORWARDS: u64 = 50;
 pub const EXPOSED: u64 = 60;
 pub const UNORDERED: u64 = 70;
@@ -68,12 +67,9 @@ impl Budgets {
 pub const ESTIMATE: &str = "an estimate, which assumes a working defence on chain";
 
 impl Loss {
-    /// The risk budget and its use. Older signers have one budget for everything.
+    /// The risk budget and its use. `None` from a signer of version 0.8 without a bound.
     pub fn risk_budget(&self) -> Option<(u64, u64)> {
-        match self.risk_budget_sat {
-            Some(sat) => Some((sat, self.risk_budget_used_sat)),
-            None => Some((self.bound_sat?, self.lost_today_sat.saturating_add(self.at_risk_sat))),
-        }
+        Some((self.risk_budget_sat?, self.risk_budget_used_sat))
     }
 }
 
@@ -99,9 +95,7 @@ impl GetStatusResponse {
 
     /// Says in words what a hijacked replica can cost on top of `worst_day_sat`, if anything.
     pub fn on_top_of_worst_day(&self) -> Option<String> {
-        if self.loss?.closing_cost_sat.is_none() {
-            Some("closing costs and orders, which a signer before 0.6 leaves out".into())
-        } else if self.every_operator_may_order {
+        if self.every_operator_may_order {
             Some("the orders of every operator without a cap".into())
         } else if self.uncapped_operators.is_empty() {
             None

@@ -136,7 +136,7 @@ impl crate::signer::v1::Progress {
 }
 
 /// The rules with a limit that an operator can let a request exceed. A channel waits if one of them refuses, so replicas
-/// must know a new one before a signer applies it.
+/// must know a new one before a signer applies it. Only signers of version 0.8 apply `htlc-fees` and `penalty`.
 pub const LIMIT_RULES: &[&str] = &[
     "balance",
     "commitment-feerate",

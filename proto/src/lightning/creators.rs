@@ -9,7 +9,7 @@ const PREFIX: &[u8] = b"holdfast";
 const SUBTYPE: u8 = 0;
 
 /// Adds the transactions that a PSBT replaces, so that their orders and fees count for it too. Include those that they have
-/// replaced in turn. Signers of version 0.6 or earlier ignore them.
+/// replaced in turn.
 pub fn attach_creators<'a>(psbt: &mut Psbt, creators: impl IntoIterator<Item = &'a Transaction>) {
     for creator in creators {
         let mut bare = creator.clone();
