@@ -21,6 +21,9 @@ pub const OUTBOUND: PaymentPreimage = PaymentPreimage([1; 32]);
 pub const INBOUND: PaymentPreimage = PaymentPreimage([2; 32]);
 pub const HELD_MSAT: u64 = 7_000_000;
 
+/// Ends the name of a fixture whose node ran with the defaults of 0.8, and has a channel without anchors.
+pub const UNPROTECTED: &str = "-unprotected";
+
 /// The archive's content, relative to the deployment's folder.
 pub const FILES: [&str; 10] = [
     "alice",
@@ -39,10 +42,16 @@ pub fn file(commit: &str, extension: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/upgrades/fixtures/{commit}.{extension}"))
 }
 
-/// The deployment that writes or opens a fixture.
-pub async fn install(programs: Programs) -> Scene {
-    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File);
-    let builder = builder.without(Protection::All, "the fixtures were written without them, and must open as they are");
+/// The deployment that writes or opens the fixture with this name.
+pub async fn install(programs: Programs, name: &str) -> Scene {
+    let mut builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File);
+    if name.ends_with(UNPROTECTED) {
+        builder = builder.without_anchors(&["alice"]);
+    }
+    builder = match name {
+        "a3731d0" => builder.admin_gateways(),
+        _ => builder.without(Protection::All, "the fixture was written without them"),
+    };
     // The fixture's events must not expire.
     let builder = builder.durable(false).default_allowance().node_tables("[events]\nkeep_days = 36500\n");
     let scene = Scene::install(builder, programs).await.unwrap();

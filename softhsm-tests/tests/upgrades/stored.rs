@@ -60,12 +60,24 @@ async fn p8_a_node_of_a8d6b7c_opens_with_the_setting_that_moves_history() {
     continues_with("a8d6b7c", "commits.move_history = true").await;
 }
 
+/// Schema 38, with moved history, and a guard with a loss bound and places.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_a3731d0_continues() {
+    continues("a3731d0").await;
+}
+
+/// Its guard has no loss bound, and its channel no anchors.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_an_unprotected_node_of_a3731d0_continues() {
+    continues("a3731d0-unprotected").await;
+}
+
 async fn continues(commit: &str) {
     continues_with(commit, "").await;
 }
 
 async fn continues_with(commit: &str, settings: &str) {
-    let scene = fixture::install(Programs::find().unwrap()).await;
+    let scene = fixture::install(Programs::find().unwrap(), commit).await;
     add_to_configuration(scene.replicas()[0].configuration(), settings).unwrap();
     unpack(&scene, commit).await;
     scene.start_holdfast().await.unwrap();

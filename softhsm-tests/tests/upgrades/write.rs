@@ -9,20 +9,32 @@ use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
+use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, UNPROTECTED, ok, run};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `make release-fixtures`"]
 async fn write_the_fixture_of_a_release() {
+    write("").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "a part of `make release-fixtures`"]
+async fn write_the_fixture_of_a_release_without_protections() {
+    write(UNPROTECTED).await;
+}
+
+async fn write(suffix: &str) {
     let programs = crate::upgrades::release();
-    let commit = programs.file_name().unwrap().to_str().unwrap();
+    let commit = &format!("{}{suffix}", programs.file_name().unwrap().display());
     assert!(!fixture::file(commit, "tar.gz").exists(), "{commit} has a fixture, which must stay as it is");
-    let scene = fixture::install(Programs::in_folder(&programs)).await;
+    let scene = fixture::install(Programs::in_folder(&programs), commit).await;
     scene.create_keys().await.unwrap();
-    scene.signer().start().await.unwrap();
-    scene.replicas()[0].start().await.unwrap();
+    scene.start_holdfast().await.unwrap();
     let writer = Writer { scene: &scene, keyed: RefCell::default() };
     writer.open_a_channel().await;
+    if suffix != UNPROTECTED {
+        writer.move_history().await;
+    }
     writer.pay_and_be_paid().await;
     super::gateway::record(&scene).await.unwrap();
     super::init::record(&scene).unwrap();
@@ -80,6 +92,28 @@ impl Writer<'_> {
         let sent = self.once(&format!("wallet send {theirs} 50000sat --label rent"));
         let bumped = self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
         self.mine(text(&bumped["txid"]).parse().unwrap()).await;
+    }
+
+    /// Receives payments until the leader has moved revoked commitments out of the channel's monitor.
+    async fn move_history(&self) {
+        let (scene, database) = (self.scene, self.scene.postgres().client().await.unwrap());
+        ok(scene, &format!("payment keysend {} 50000sat", scene.alice().node_id()));
+        // Only a large monitor is trimmed. It grows faster if each commitment has many HTLCs.
+        let mut held = Vec::new();
+        for _ in 0..38 {
+            held.push(scene.hold_ours(scene.alice(), 10).await.unwrap());
+        }
+        for payments in 0.. {
+            assert!(payments < 1000, "no history has moved");
+            scene.receive(scene.alice(), 1000).await.unwrap();
+            if !database.query("SELECT FROM holdfast.revoked_commitments", &[]).await.unwrap().is_empty() {
+                break;
+            }
+        }
+        for payment in held {
+            scene.alice().fail(payment.hash).await.unwrap();
+        }
+        scene.in_flight(0).await.unwrap();
     }
 
     async fn pay_and_be_paid(&self) {

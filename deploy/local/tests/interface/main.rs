@@ -21,7 +21,7 @@ fn the_interface_only_grows() {
     let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(2).unwrap());
     let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
     still_has(&today, "a27aec8", &kinds);
-    for commit in ["d57b3a5", "059c37d", "67d0f5f", "fd601b3", "a8d6b7c"] {
+    for commit in ["d57b3a5", "059c37d", "67d0f5f", "fd601b3", "a8d6b7c", "a3731d0"] {
         still_has(&today, commit, &[&kinds[..], &["route GET /v1", "route GET /holdfast"]].concat());
     }
     still_has(&today, "059c37d-generated", &["crate holdfast_proto::node::v1::", "crate holdfast_proto::signer::v1::"]);
