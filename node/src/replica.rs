@@ -39,7 +39,7 @@ use std::{
         atomic::{AtomicBool, AtomicU64},
     },
     thread,
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bitcoin::Network;
@@ -246,11 +246,15 @@ impl Replica {
         let info = ReplicaInfo { name: self.name.clone(), api_address, peer_address: self.peer_address() };
         let _following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
         let passes = step_down::Passes::default();
+        let report = |failed| {
+            let health = &mut *self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            health.failed_takeovers.note(failed, health.term, Instant::now());
+        };
         // Only a replica that can follow the chain waits for the lock.
         let leadership = loop {
             self.until_chain_is_usable().await;
             tokio::select! {
-                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes)) => break won?,
+                won = leader::stand(&self.config.postgres, &info, || self.accept_lock(&passes), report) => break won?,
                 () = self.until_chain_is_unusable() => {}
             }
         };

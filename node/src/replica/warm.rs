@@ -17,7 +17,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
     Replica, away,
-    doctor::{GatewayCertificates, GatewaySettings},
+    doctor::{FailedTakeovers, GatewayCertificates, GatewaySettings},
     members::{self, Roster},
     presence::Processes,
 };
@@ -52,6 +52,7 @@ pub(super) struct Health {
     pub(super) findings: Option<Vec<Finding>>,
     /// Set while the signers hear no leader. `holdfast doctor` makes this check itself, so no examination has it.
     pub(super) leaderless: Option<Finding>,
+    pub(super) failed_takeovers: FailedTakeovers,
     pub(super) rehearsals: Vec<Rehearsal>,
     pub(super) gateways: GatewayCertificates,
     pub(super) gateway_settings: GatewaySettings,

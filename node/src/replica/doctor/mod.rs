@@ -18,6 +18,7 @@ mod postgres;
 mod rehearsals;
 mod reminders;
 mod signers;
+mod takeovers;
 mod threads;
 
 use std::{
@@ -42,7 +43,10 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-pub(super) use self::{clients::GatewayCertificates, groups::GatewaySettings, growth::Trends, history::HistoryCheck};
+pub(super) use self::{
+    clients::GatewayCertificates, groups::GatewaySettings, growth::Trends, history::HistoryCheck,
+    takeovers::FailedTakeovers,
+};
 use self::{
     clients::Screening,
     rehearsals::{Attempt, Problem},
@@ -227,8 +231,12 @@ impl Replica {
                 let settings: Vec<_> = reports.map(|(name, hashes)| (name, hashes.into_iter().collect())).collect();
                 findings.extend(groups::judge_fronts(&settings, &self.config.fingerprints(None)));
             }
-        } else if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
-            findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));
+        } else {
+            if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
+                findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));
+            }
+            let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            findings.extend(health.failed_takeovers.judge(&us, health.term, Instant::now()));
         }
         doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));

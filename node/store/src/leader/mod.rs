@@ -21,8 +21,10 @@ use holdfast_postgres::{Failure, Patience, PgConfig};
 use tokio::sync::{mpsc, oneshot, watch};
 
 use keeper::{Heart, Request};
+use takeover::AttemptError;
 
 pub use known_leader::KnownLeader;
+pub use takeover::{FailedTakeover, TakeoverStep};
 pub use term::Lost;
 
 /// The details that the database shows about a leader.
@@ -67,7 +69,13 @@ pub enum StandError {
 ///
 /// Migrate the schema before you call this, because a takeover does not wait for it, and announce the new term to the signer
 /// afterwards. `known_leader` asks the signer. While it fails, this replica leaves the lock to others.
-pub async fn stand<F, A, E>(config: &PgConfig, replica: &ReplicaInfo, known_leader: F) -> Result<Leadership, StandError>
+/// `report` hears of each attempt that fails after it has won the lock.
+pub async fn stand<F, A, E>(
+    config: &PgConfig,
+    replica: &ReplicaInfo,
+    known_leader: F,
+    report: impl Fn(FailedTakeover),
+) -> Result<Leadership, StandError>
 where
     F: Fn() -> A,
     A: Future<Output = Result<KnownLeader, E>>,
@@ -75,11 +83,22 @@ where
 {
     let heart = Heart::start().map_err(|error| StandError::Broken(format!("cannot start a thread: {error}")))?;
     let mut patience = Patience::new("lead");
+    let mut failed_step = None;
     let won = loop {
         match takeover::campaign(&heart, config, replica, &known_leader).await {
             Ok(outcome) => break outcome?,
-            Err(Failure::Away(why)) => patience.wait(&why).await,
-            Err(Failure::Wrong(why)) => return Err(StandError::Broken(why)),
+            Err(AttemptError { failure: Failure::Wrong(why), .. }) => return Err(StandError::Broken(why)),
+            Err(AttemptError { failure: Failure::Away(why), step: None }) => patience.wait(&why).await,
+            Err(AttemptError { failure: Failure::Away(why), step: Some(step) }) => {
+                if failed_step.replace(step) != Some(step) {
+                    // A new cause is logged at once.
+                    patience = Patience::new("lead");
+                }
+                let failed = FailedTakeover { step, why };
+                let why = failed.to_string();
+                report(failed);
+                patience.wait(&why).await;
+            }
         }
     };
     let (requests, incoming) = mpsc::channel(8);

@@ -1,7 +1,7 @@
 //! From standby to leader: wait for the lock, end the old leader's sessions, raise the term.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
+use std::fmt::{self, Display};
 use std::future::Future;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,6 +10,7 @@ use holdfast_model::to_bigint;
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered, committed, look};
 use tokio_postgres::Client;
 
+use self::TakeoverStep::{AskSigners, CheckPrimary, EndOldSessions, ProbePath, RaiseTerm, ReadNewestBatch};
 use super::keeper::{Heart, LOCK, probe_path};
 use super::known_leader::{KnownLeader, SILENCE};
 use super::sessions::{OWN_START, end_old_leader};
@@ -21,6 +22,55 @@ pub(super) struct Won {
     pub term: u64,
     pub session: Arc<Session>,
     pub phases: BTreeMap<String, Duration>,
+}
+
+/// What a replica does between winning the lock and leading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TakeoverStep {
+    CheckPrimary,
+    ProbePath,
+    AskSigners,
+    EndOldSessions,
+    ReadNewestBatch,
+    RaiseTerm,
+}
+
+impl Display for TakeoverStep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::CheckPrimary => "checking over a new connection that Postgres has no newer primary",
+            Self::ProbePath => "sending a large request to Postgres",
+            Self::AskSigners => "asking the signers for the newest term",
+            Self::EndOldSessions => "ending the last leader's sessions in Postgres",
+            Self::ReadNewestBatch => "reading the newest batch from Postgres",
+            Self::RaiseTerm => "raising the term in Postgres",
+        })
+    }
+}
+
+/// A replica has won the lock, and has had to free it again.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the takeover failed while {step}: {why}")]
+pub struct FailedTakeover {
+    pub step: TakeoverStep,
+    pub why: String,
+}
+
+/// Why an attempt to lead has ended.
+pub(super) struct AttemptError {
+    /// Absent if the attempt ended before it had the lock.
+    pub step: Option<TakeoverStep>,
+    pub failure: Failure,
+}
+
+impl From<Failure> for AttemptError {
+    fn from(failure: Failure) -> Self {
+        Self { step: None, failure }
+    }
+}
+
+fn during(step: TakeoverStep) -> impl Fn(Failure) -> AttemptError {
+    move |failure| AttemptError { step: Some(step), failure }
 }
 
 /// How many times to retry when another session holds the leadership row. After that, another replica may try.
@@ -39,13 +89,16 @@ pub(super) async fn campaign<F, A, E>(
     config: &PgConfig,
     replica: &ReplicaInfo,
     known_leader: &F,
-) -> Result<Result<Won, StandError>, Failure>
+) -> Result<Result<Won, StandError>, AttemptError>
 where
     F: Fn() -> A,
     A: Future<Output = Result<KnownLeader, E>>,
     E: Display,
 {
     let session = Arc::new(heart.connect(config, purpose::LOCK).await?);
+    // The server ends a silent session, and any step below may take longer than that. A heartbeat queues behind the wait
+    // for the lock, so the session is never silent once it has won. Each step has a deadline, after which the lock is free.
+    let _pulse = heart.pulse(session.clone());
     let client = &session.client;
     answered(config, STEP, probe_path(client)).await?;
     loop {
@@ -63,26 +116,28 @@ where
     }
     let start = Instant::now();
     // When a standby is promoted, the leader moves there and frees its lock on the old server.
-    if look(config).await? != session.timeline {
+    if look(config).await.map_err(during(CheckPrimary))? != session.timeline {
         tokio::time::sleep(HEAD_START).await;
-        return Err(Failure::Away("another Postgres server was promoted".into()));
+        return Err(during(CheckPrimary)(Failure::Away("another Postgres server was promoted".into())));
     }
-    let _pulse = heart.pulse(session.clone());
     let limits = async { Ok(client.batch_execute("SET lock_timeout = 300; SET statement_timeout = 5000").await?) };
     // If this replica shares the fault that has cost the leader its lock, it must not take over (P7).
-    answered(config, STEP, futures::future::try_join(limits, probe_path(client))).await?;
+    answered(config, STEP, futures::future::try_join(limits, probe_path(client))).await.map_err(during(ProbePath))?;
 
     let mut phases = BTreeMap::new();
-    let ask = async || match tokio::time::timeout(SIGNER_TIMEOUT, known_leader()).await {
-        Ok(Ok(leader)) => Ok(leader),
-        Ok(Err(why)) => Err(Failure::Away(why.to_string())),
-        Err(_) => Err(Failure::Away(format!("signer: no answer in {SIGNER_TIMEOUT:?}"))),
+    let ask = async || {
+        let why = match tokio::time::timeout(SIGNER_TIMEOUT, known_leader()).await {
+            Ok(Ok(leader)) => return Ok(leader),
+            Ok(Err(why)) => why.to_string(),
+            Err(_) => format!("signer: no answer in {SIGNER_TIMEOUT:?}"),
+        };
+        Err(during(AskSigners)(Failure::Away(why)))
     };
-    let signer = async { Ok::<_, Failure>((ask().await?, start.elapsed())) };
+    let signer = async { Ok::<_, AttemptError>((ask().await?, start.elapsed())) };
     let database = async {
-        answered(config, STEP, end_old_leader(client)).await?;
+        answered(config, STEP, end_old_leader(client)).await.map_err(during(EndOldSessions))?;
         // Raising the term writes an event.
-        answered(config, STEP, async { Ok(sequences::catch_up(client).await?) }).await?;
+        answered(config, STEP, async { Ok(sequences::catch_up(client).await?) }).await.map_err(during(RaiseTerm))?;
         Ok(start.elapsed())
     };
     let ((mut leader, signer_took), old_leader_took) = futures::try_join!(signer, database)?;
@@ -90,7 +145,7 @@ where
     phases.insert("end-old-leader".to_owned(), old_leader_took);
 
     // Read after the signer's answer, which names only batches that were durable by then.
-    let (mut term, mut batch) = answered(config, STEP, newest_batch(client)).await?;
+    let (mut term, mut batch) = answered(config, STEP, newest_batch(client)).await.map_err(during(ReadNewestBatch))?;
     for _ in 0..LOOKS {
         if !leader.is_ahead_of(term, batch) {
             break;
@@ -98,7 +153,7 @@ where
         // A leader that is alive will report to the signers again.
         tokio::time::sleep(SILENCE).await;
         leader = ask().await?;
-        (term, batch) = answered(config, STEP, newest_batch(client)).await?;
+        (term, batch) = answered(config, STEP, newest_batch(client)).await.map_err(during(ReadNewestBatch))?;
         if leader.batch.is_some() {
             break;
         }
@@ -109,7 +164,7 @@ where
     }
 
     let raising = Instant::now();
-    let term = committed(config, raise(client, replica, leader.term)).await?;
+    let term = committed(config, raise(client, replica, leader.term)).await.map_err(during(RaiseTerm))?;
     phases.insert("raise-term".to_owned(), raising.elapsed());
     Ok(Ok(Won { term, session, phases }))
 }

@@ -12,6 +12,7 @@ mod activity;
 mod caches;
 mod chunks;
 mod commit;
+mod connector;
 mod deposits;
 mod events;
 mod follow;

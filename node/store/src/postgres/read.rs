@@ -14,6 +14,7 @@ use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Json, ToSql, Type};
 
+use super::connector::Connector;
 use super::from_bigint;
 use super::lookups::Lookups;
 use super::purpose;
@@ -35,13 +36,13 @@ pub struct PgReader {
 
 /// A connection that is opened when first needed, and again if it breaks.
 struct Link {
-    purpose: Purpose,
+    connector: Connector,
     current: Mutex<Option<Arc<Connection>>>,
 }
 
 impl Link {
     fn new(purpose: Purpose) -> Self {
-        Self { purpose, current: Mutex::new(None) }
+        Self { connector: Connector::new(purpose), current: Mutex::new(None) }
     }
 }
 
@@ -406,18 +407,8 @@ impl PgReader {
         match &*current {
             Some(open) if !fresh && !open.session.is_doubtful() => Ok(open.clone()),
             _ => {
-                let (config, purpose) = (self.config.clone(), link.purpose);
-                let connecting = async {
-                    let connecting = async move { Session::connect(&config, purpose).await };
-                    match &self.runtime {
-                        Some(runtime) => runtime.spawn(connecting).await.map_err(|e| Failure::Away(e.to_string()))?,
-                        None => connecting.await,
-                    }
-                };
-                let connected = tokio::time::timeout(CONNECT_TIMEOUT, connecting)
-                    .await
-                    .unwrap_or_else(|_| Err(Failure::Away(format!("no answer in {CONNECT_TIMEOUT:?}"))))
-                    .map_err(read_error)?;
+                let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
+                let connected = link.connector.connect(&self.config, &runtime).await.map_err(read_error)?;
                 let connection =
                     Connection { session: connected, lookups: Lookups::default(), sequences_checked: OnceCell::new() };
                 Ok(current.insert(Arc::new(connection)).clone())
@@ -443,9 +434,6 @@ const QUERY: Deadline = Deadline { usual: Duration::from_secs(2), limit: Duratio
 /// Further lists wait in the replica. There they cost nothing if their caller gives up, whereas each late query opens a
 /// connection to look for a new primary.
 const LISTS_AT_ONCE: usize = 2;
-
-/// Short, so that operators learn quickly that the database is down.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn read_error(failure: Failure) -> ReadError {
     match failure {

@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_model::{Batch, CommitError, ReadError, Store};
-use holdfast_store::leader::{KnownLeader, Lost, StandError, stand};
+use holdfast_store::leader::{KnownLeader, Lost, StandError, TakeoverStep, stand};
 use holdfast_store::postgres::{PgReader, PgStore, StoreError, migrate};
 use tokio::time::timeout;
 
-use crate::server::{NODE, Server, lead, open, replica, until};
+use crate::server::{NODE, Proxy, Server, lead, open, replica, until};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -46,6 +46,49 @@ async fn when_the_leader_dies_exactly_one_standby_takes_over() {
     println!("takeover after the next one's end: {:?}, phases {:?}", at - died, third.phases());
     assert_eq!(third.term, 3);
     assert_ne!(name, other);
+}
+
+/// The server ends the lock's session after 1.5 s of silence, and a takeover opens a connection while it has the lock.
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_standby_takes_over_although_new_connections_are_slow() {
+    let server = Server::quick().await;
+    let proxy = Proxy::to(server.port).await;
+    let first = lead(&server.config(), "first").await;
+    let config = proxy.config(&server);
+    let standby = tokio::spawn(async move { lead(&config, "second").await });
+    until(&server.admin().await, ONE_WAITS).await;
+
+    proxy.delay_connections(Duration::from_secs(2));
+    drop(first);
+    assert_eq!(timeout(SOON, standby).await.unwrap().unwrap().term, 2);
+    assert!(!server.log().contains("idle-session timeout"), "{}", server.log());
+}
+
+/// A takeover needs the reader, whose queries wait three seconds for a connection.
+#[tokio::test(flavor = "multi_thread")]
+async fn p10_a_connection_that_is_too_slow_for_one_query_serves_the_next() {
+    let server = Server::quick().await;
+    let proxy = Proxy::to(server.port).await;
+    let _leadership = lead(&server.config(), "first").await;
+    proxy.delay_connections(Duration::from_millis(3500));
+    let reader = PgReader::new(proxy.config(&server));
+    assert!(matches!(reader.leadership(0).await, Err(ReadError::Unavailable(_))));
+    assert_eq!(reader.leadership(0).await.unwrap().term, 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_takeover_that_fails_names_its_step() {
+    let server = Server::quick().await;
+    migrate(&server.config()).await.unwrap();
+    let (report, mut failures) = tokio::sync::mpsc::unbounded_channel();
+    let (config, replica) = (server.config(), replica("first"));
+    let signer = async || Err::<KnownLeader, _>("no route");
+    let failed = tokio::select! {
+        _ = stand(&config, &replica, signer, |failed| report.send(failed).unwrap()) => panic!("it has no signer"),
+        failed = timeout(SOON, failures.recv()) => failed.unwrap().unwrap(),
+    };
+    assert_eq!(failed.step, TakeoverStep::AskSigners);
+    assert_eq!(failed.to_string(), "the takeover failed while asking the signers for the newest term: no route");
 }
 
 /// Otherwise the database would grow for as long as a standby waits.
@@ -206,11 +249,11 @@ fn silent(term: u64) -> KnownLeader {
 async fn the_new_term_is_above_the_signers() {
     let server = Server::quick().await;
     migrate(&server.config()).await.unwrap();
-    let ahead = stand(&server.config(), &replica("first"), async || Ok::<_, String>(silent(41))).await.unwrap();
+    let ahead = stand(&server.config(), &replica("first"), async || Ok::<_, String>(silent(41)), drop).await.unwrap();
     assert_eq!(ahead.term, 42);
     assert!(PgStore::open(&server.config(), 42, NODE).await.is_ok());
     drop(ahead);
-    let impossible = stand(&server.config(), &replica("first"), async || Ok::<_, String>(silent(u64::MAX))).await;
+    let impossible = stand(&server.config(), &replica("first"), async || Ok::<_, String>(silent(u64::MAX)), drop).await;
     assert!(matches!(impossible, Err(StandError::Broken(_))));
 }
 
@@ -226,13 +269,13 @@ async fn an_old_copy_of_the_database_leads_only_once_the_leader_is_silent() {
     let leader = |silent| KnownLeader { term: 1, replica: "first".into(), batch: Some(store.newest_batch()), silent };
     let alive = async || Ok::<_, String>(leader(Duration::ZERO));
     let Err(StandError::OldDatabase { term, batch, leader: known }) =
-        timeout(SOON, stand(&copy.config(), &replica("lost"), alive)).await.unwrap()
+        timeout(SOON, stand(&copy.config(), &replica("lost"), alive, drop)).await.unwrap()
     else {
         panic!("it must refuse to lead, and say why")
     };
     assert_eq!((term, batch, known), (1, 1, leader(Duration::ZERO)));
     let gone = async || Ok::<_, String>(leader(Duration::from_secs(60)));
-    assert_eq!(timeout(SOON, stand(&copy.config(), &replica("restored"), gone)).await.unwrap().unwrap().term, 2);
+    assert_eq!(timeout(SOON, stand(&copy.config(), &replica("restored"), gone, drop)).await.unwrap().unwrap().term, 2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -246,7 +289,7 @@ async fn a_replica_that_cannot_reach_the_signer_leaves_the_lock_to_others() {
             flag.store(true, Ordering::SeqCst);
             Err::<KnownLeader, _>("no route")
         };
-        stand(&config, &replica("stuck"), signer).await.map(|_| ())
+        stand(&config, &replica("stuck"), signer, drop).await.map(|_| ())
     });
     let deadline = Instant::now() + SOON;
     while !asked.load(Ordering::SeqCst) {
@@ -266,7 +309,7 @@ async fn a_standby_older_than_the_schema_ends_and_the_leader_keeps_working() {
     let (_leadership, store) = open(&server.config()).await;
     let config = server.config();
     let standby = tokio::spawn(async move {
-        stand(&config, &replica("old"), async || Ok::<_, String>(KnownLeader::default())).await.map(|_| ())
+        stand(&config, &replica("old"), async || Ok::<_, String>(KnownLeader::default()), drop).await.map(|_| ())
     });
     until(&admin, ONE_WAITS).await;
     admin.execute("INSERT INTO holdfast.schema_version (version, name) VALUES (999, 'later')", &[]).await.unwrap();
@@ -279,7 +322,8 @@ async fn a_standby_older_than_the_schema_ends_and_the_leader_keeps_working() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_never_waits_for_a_migration() {
     let server = Server::quick().await;
-    let refused = stand(&server.config(), &replica("first"), async || Ok::<_, String>(KnownLeader::default())).await;
+    let refused =
+        stand(&server.config(), &replica("first"), async || Ok::<_, String>(KnownLeader::default()), drop).await;
     assert!(matches!(refused, Err(StandError::SchemaTooOld { .. })));
     let tables = "SELECT to_regnamespace('holdfast') IS NOT NULL";
     assert!(!server.admin().await.query_one(tables, &[]).await.unwrap().get::<_, bool>(0));

@@ -13,7 +13,7 @@ pub fn replica(name: &str) -> ReplicaInfo {
 /// Migrates and leads. The signer knows no term.
 pub async fn lead(config: &PgConfig, name: &str) -> Leadership {
     migrate(config).await.unwrap();
-    stand(config, &replica(name), async || Ok::<_, String>(KnownLeader::default())).await.unwrap()
+    stand(config, &replica(name), async || Ok::<_, String>(KnownLeader::default()), drop).await.unwrap()
 }
 
 /// Leads and opens the store.

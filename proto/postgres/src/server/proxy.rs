@@ -1,7 +1,8 @@
-//! A TCP proxy in front of a server that can cut or stall a connection at the worst moment.
+//! A TCP proxy in front of a server that can delay, cut or stall a connection at the worst moment.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -15,6 +16,7 @@ pub struct Proxy {
     cut_next_answer: Arc<AtomicBool>,
     is_narrow: Arc<AtomicBool>,
     cut: watch::Sender<Cut>,
+    connect_delay: watch::Sender<Duration>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -32,14 +34,20 @@ impl Proxy {
         let is_narrow = Arc::new(AtomicBool::new(false));
         let narrow = is_narrow.clone();
         let flag = cut_next_answer.clone();
+        let (connect_delay, delay) = watch::channel(Duration::ZERO);
         tokio::spawn(async move {
             while let Ok((client, _)) = listener.accept().await {
-                if let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await {
-                    tokio::spawn(relay(client, server, flag.clone(), narrow.clone(), was_cut.clone()));
-                }
+                let delay = *delay.borrow();
+                let (flag, narrow, was_cut) = (flag.clone(), narrow.clone(), was_cut.clone());
+                tokio::spawn(async move {
+                    tokio::time::sleep(delay).await;
+                    if let Ok(server) = TcpStream::connect(("127.0.0.1", server)).await {
+                        relay(client, server, flag, narrow, was_cut).await;
+                    }
+                });
             }
         });
-        Self { port, cut_next_answer, is_narrow, cut }
+        Self { port, cut_next_answer, is_narrow, cut, connect_delay }
     }
 
     /// The configuration to reach `server` through this proxy.
@@ -59,6 +67,11 @@ impl Proxy {
     /// From now on, each connection stalls at its first large request, as on a path with a wrong MTU.
     pub fn drop_large_requests(&self) {
         self.is_narrow.store(true, Ordering::SeqCst);
+    }
+
+    /// From now on, each new connection takes this long to reach the server. Open ones stay fast.
+    pub fn delay_connections(&self, delay: Duration) {
+        self.connect_delay.send_replace(delay);
     }
 
     /// Closes all connections. New ones work.
