@@ -14,7 +14,10 @@ use std::{
 };
 
 use anyhow::{Context, Result};
-use holdfast_local::process::{Launch, Process};
+use holdfast_local::{
+    Host,
+    process::{Launch, Process},
+};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::PROMPT;
@@ -55,6 +58,13 @@ impl Stall {
         let mut launch = Launch::new("strace", options);
         launch.arguments.extend(pids.iter().map(|pid| format!("-p{pid}")));
         Self::traced(launch).await
+    }
+
+    /// Delays each new connection that another isolated host opens to this one. [`Host::mend_network`] must follow.
+    pub async fn connections(host: &Host, delay: Duration) -> Result<Self> {
+        const SCRIPT: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../deploy/local/scripts/stalls/slow_connections.py");
+        let seconds = delay.as_secs_f32().to_string();
+        Self::traced(host.launch(Launch::new("python3", [SCRIPT, &seconds, Host::NETWORK]))).await
     }
 
     /// Stops the process again and again, each time for longer. After six seconds, it runs for a fifth of the time.

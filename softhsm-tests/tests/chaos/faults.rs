@@ -48,6 +48,8 @@ pub enum Harm {
     StallResolver,
     /// It gets less and less time to run.
     SlowDown,
+    /// New connections to it are slow, and open ones stay fast.
+    SlowConnections,
     FillDisk,
     /// By this many seconds.
     ShiftClock(i64),
@@ -103,7 +105,7 @@ impl Group {
 
     fn stalls(self) -> Vec<Harm> {
         use Harm::*;
-        match self {
+        let mut stalls = match self {
             Self::Replicas => {
                 let threads = ["commit", "ldk-events", "ldk-messages", "holdfast-peers", "signer-client"];
                 let links = [Self::Signers, Self::Fronts, Self::Bitcoinds].map(StallLink);
@@ -115,7 +117,9 @@ impl Group {
             Self::Fronts => vec![StallWorkers, StallLink(Self::Replicas), StallLog, StallResolver, SlowDown],
             Self::Bitcoinds => vec![SlowDown],
             Self::Database | Self::Guard => vec![StallDisk],
-        }
+        };
+        stalls.push(SlowConnections);
+        stalls
     }
 }
 
@@ -300,6 +304,7 @@ impl fmt::Display for Fault {
             Harm::StallDisk => write!(f, "the disk of {who} stalls"),
             Harm::StallResolver => write!(f, "the resolver of {who} is silent"),
             Harm::SlowDown => write!(f, "{who} slows down"),
+            Harm::SlowConnections => write!(f, "new connections to {who} are slow"),
             Harm::FillDisk => write!(f, "{who} has a full disk"),
             Harm::ShiftClock(seconds) => write!(f, "the clock of {who} jumps by {seconds} s"),
         }

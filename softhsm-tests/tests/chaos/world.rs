@@ -24,6 +24,8 @@ use crate::chaos::{
 /// In sat/vB. After the first spike, mempools stay full at the floor.
 const CALM: u64 = 25;
 const FLOOR: u64 = 20;
+/// Longer than Postgres lets the session of the leader's lock stay silent.
+const CONNECTION_DELAY: Duration = Duration::from_millis(1700);
 
 pub struct World<'a> {
     pub scene: &'a Scene,
@@ -143,6 +145,9 @@ impl<'a> World<'a> {
     async fn stall(&self, group: Group, index: usize, harm: Harm) -> Result<Option<Stall>> {
         let process = || self.programs(group)[index].process;
         let stall = match (group, harm) {
+            (_, Harm::SlowConnections) => {
+                return Stall::connections(self.hosts(group)[index], CONNECTION_DELAY).await.map(Some);
+            }
             (Group::Database | Group::Guard, Harm::StallDisk) => {
                 let machine = &self.clusters[usize::from(group == Group::Guard)].machines[index];
                 return Stall::disk(&machine.pids()).await.map(Some);

@@ -42,6 +42,9 @@ struct Namespace {
 }
 
 impl Host {
+    /// The addresses of all isolated hosts.
+    pub const NETWORK: &str = "127.77.0.0/16";
+
     pub fn new(isolated: bool, logs: &Path) -> Result<Self> {
         Ok(Self { namespace: isolated.then(|| Namespace::create(logs)).transpose()? })
     }
@@ -91,10 +94,11 @@ impl Host {
         self.isolated()?.deliver_to(NOBODY)
     }
 
-    /// Ends all losses of packets.
+    /// Ends all losses and delays of packets.
     pub fn mend_network(&self) -> Result<()> {
         let namespace = self.isolated()?;
         namespace.run(&format!("ip route flush via {VOID}"))?;
+        namespace.run("if tc qdisc show dev eth0 | grep -q ingress; then tc qdisc delete dev eth0 ingress; fi")?;
         namespace.deliver_to(INSIDE)
     }
 
