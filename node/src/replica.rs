@@ -36,7 +36,7 @@ use std::{
     fmt, process,
     sync::{
         Arc, Mutex, OnceLock, PoisonError, RwLock,
-        atomic::{AtomicBool, AtomicU64},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
     time::{Duration, Instant},
@@ -364,6 +364,7 @@ impl Replica {
         // Stop the heartbeat before the next leader raises the term.
         drop(alive);
         drop(comparing);
+        HAS_HANDED_OVER.store(true, Ordering::SeqCst);
         leadership.release().await;
         tracing::info!(term, "handed over");
         if let Some(answer) = answer {
@@ -424,8 +425,22 @@ fn commit_on_a_thread(
     }
 }
 
+/// Set once the last commit of a handover is durable. Nothing that the node does afterwards reaches a peer or the store.
+static HAS_HANDED_OVER: AtomicBool = AtomicBool::new(false);
+/// After a handover, the process has this long to send its last answers before a stopped thread ends it.
+const LAST_ANSWERS: Duration = Duration::from_secs(2);
+
 /// Aborts the process, so that no destructor, exit handler or other thread can act in a term that is over.
+///
+/// After a handover, requests that were still under way meet the next leader's term. That is no fault, so only their
+/// threads stop, and the process exits with 0.
 fn end(why: &dyn fmt::Display) -> ! {
+    if HAS_HANDED_OVER.load(Ordering::SeqCst) {
+        tracing::info!(%why, "dropping work that was under way during the handover");
+        thread::sleep(LAST_ANSWERS);
+        holdfast_ops::log::flush();
+        process::exit(0)
+    }
     tracing::error!(%why, "stopping at once");
     holdfast_ops::log::flush();
     process::abort()

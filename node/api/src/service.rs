@@ -1,7 +1,13 @@
 //! Serves `holdfast.node.v1` over gRPC. Every call runs through `Service::answer`, which checks the caller. Most then go
 //! to the leader's node unchanged, and the others have an entry in `handlers!`.
 
-use std::{collections::HashSet, future::Future, pin::Pin, sync::Arc, time::Instant};
+use std::{
+    collections::HashSet,
+    future::Future,
+    pin::Pin,
+    sync::Arc,
+    time::{Duration, Instant},
+};
 
 use holdfast_ops::{telemetry, trace};
 use holdfast_proto::{
@@ -79,6 +85,8 @@ pub async fn serve(
 
 /// The client queues further ones.
 const CALLS_PER_CONNECTION: u32 = 10_000;
+/// After a handover, a call whose work is committed has this long to finish.
+const TIME_TO_FINISH: Duration = Duration::from_millis(500);
 
 struct Service {
     backend: Arc<dyn Backend>,
@@ -146,6 +154,18 @@ impl Service {
             Ok(_) => format!("replica {us} stands by, and no replica leads"),
             Err(why) => format!("replica {us} stands by, and cannot tell who leads: {why}"),
         }))
+    }
+
+    /// A node that has handed over commits nothing more, so a call that still waits for it must go to the next leader.
+    async fn until_stopped<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let stopped = async {
+            let _ = self.stopping.clone().changed().await;
+            tokio::time::sleep(TIME_TO_FINISH).await;
+        };
+        tokio::select! {
+            answer = call => answer,
+            () = stopped => Err(Error::unavailable("this replica no longer leads")),
+        }
     }
 
     /// Payments wait while a call searches for a route, so all such calls together get a quarter of the time.
@@ -223,7 +243,7 @@ macro_rules! handlers {
 
 macro_rules! pass_on {
     ($($call:ident $name:literal ($request:ident) -> $answer:ident;)*) => {
-        handlers! { $($call $request -> $answer |s, q| s.node().await?.$call(q).await;)* }
+        handlers! { $($call $request -> $answer |s, q| s.until_stopped(s.node().await?.$call(q)).await;)* }
     };
 }
 

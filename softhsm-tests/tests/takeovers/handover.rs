@@ -1,8 +1,9 @@
 //! A leader hands over while payments flow, and none of them fails.
 
-use std::time::Instant;
+use std::{cell::Cell, time::Instant};
 
-use holdfast_local::{Client, Outcome};
+use futures::future::join_all;
+use holdfast_local::{Client, Outcome, Probe, wait::wait_for};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
@@ -21,4 +22,31 @@ async fn p3_handover_passes_the_lead_and_fails_no_payment() {
     let (sent, summary) = stream.finish(&scene).await.unwrap();
     let failed: Vec<_> = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. })).collect();
     assert!(failed.is_empty(), "{summary:?}: {failed:?}");
+}
+
+/// Requests that are under way ask the signer after the next leader has raised the term.
+#[tokio::test(flavor = "multi_thread")]
+async fn p3_a_leader_that_hands_over_while_clients_make_invoices_exits_with_0() {
+    let scene = Scene::with_channels().await.unwrap();
+    let (first, mut leader) = scene.leader().await.unwrap();
+    let made = Cell::new(0);
+    let clients = join_all(vec![leader.clone(); 100].into_iter().map(async |mut client| {
+        loop {
+            match client.create_invoice(v1::CreateInvoiceRequest::default()).await {
+                Ok(_) => made.set(made.get() + 1),
+                Err(status) => return status,
+            }
+        }
+    }));
+    let handover = async {
+        let is_busy =
+            async || Ok(if made.get() < 100 { Probe::Waiting(format!("{}", made.get())) } else { Probe::Ready(()) });
+        wait_for("100 invoices", PROMPT, is_busy).await.unwrap();
+        leader.handover(v1::HandoverRequest::default()).await.unwrap();
+    };
+    let (refusals, ()) = tokio::join!(clients, handover);
+
+    assert_eq!(first.process().wait_exit(PROMPT).unwrap().code(), Some(0), "{}", first.process().log_tail(10));
+    assert!(refusals.iter().all(|status| status.code() == tonic::Code::Unavailable), "{refusals:?}");
+    assert_ne!(scene.leader().await.unwrap().0.name(), first.name());
 }
