@@ -6,6 +6,7 @@
 //! - [`Copies`]: how safe a commit must be before it counts;
 //! - [`Failure`]: what to do about an error.
 
+mod certificate;
 mod config;
 mod copies;
 mod login;
@@ -19,6 +20,7 @@ mod timeline;
 mod url;
 mod wait;
 
+pub use certificate::SERVER_CERTIFICATE;
 pub use config::{PgCertificate, PgConfig, PgServer, PgTable, PgTls};
 pub use copies::{Copies, Durability};
 pub use primary::look;

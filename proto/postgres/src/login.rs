@@ -14,6 +14,7 @@ use rustls::server::ParsedCertificate;
 use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
 use zeroize::Zeroizing;
 
+use crate::certificate::is_version_1;
 use crate::config::{PgConfig, PgTls};
 use crate::session::Failure;
 use crate::url::Url;
@@ -51,7 +52,14 @@ pub(crate) fn tls(config: &PgConfig) -> Result<Option<ClientConfig>, Failure> {
     let bad_key = |why: &str| unusable(config, "key_file", &own.key_file, why);
     let key = PrivateKeyDer::from_pem_slice(&read(config, "key_file", &own.key_file)?)
         .map_err(|_| bad_key("the file contains no unencrypted private key in PEM"))?;
-    builder.with_client_auth_cert(chain, key).map(Some).map_err(|error| bad_key(&error.to_string()))
+    builder.with_client_auth_cert(chain, key).map(Some).map_err(|error| match error {
+        Error::InvalidCertificate(problem) if is_version_1(&problem) => {
+            let why = "it has X.509 version 1, and must have version 3: issue it with an extension, such as \
+                       extendedKeyUsage=clientAuth";
+            unusable(config, "certificate_file", &own.certificate_file, why)
+        }
+        error => bad_key(&error.to_string()),
+    })
 }
 
 fn certificates(config: &PgConfig, key: &str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Failure> {

@@ -17,6 +17,7 @@ use tokio_postgres::tls::MakeTlsConnect;
 use tokio_postgres::{AsyncMessage, Client, Connection, NoTls};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
+use crate::certificate;
 use crate::config::{PgConfig, PgServer};
 use crate::login;
 use crate::socket::{self, Socket};
@@ -293,6 +294,9 @@ impl From<tokio_postgres::Error> for Failure {
         let mut text = error.to_string();
         let mut source = std::error::Error::source(&error);
         while let Some(cause) = source {
+            if let Some(why) = certificate::explain_server(cause) {
+                return Self::Away(why);
+            }
             text = format!("{text}: {cause}");
             source = cause.source();
         }

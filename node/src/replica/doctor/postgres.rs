@@ -5,7 +5,7 @@ use holdfast_proto::node::v1::{
     Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
-use holdfast_store::postgres::{Copies, Refusal, ServerFacts};
+use holdfast_store::postgres::{Copies, Refusal, SERVER_CERTIFICATE, ServerFacts};
 
 use super::Answer;
 
@@ -26,7 +26,8 @@ pub(super) fn judge(servers: &[Answer<ServerFacts>], copies: Copies, us: &str) -
             Err(why) => {
                 // Beside a primary, it is a standby. If commits wait for it, another finding says so.
                 let severity = if primaries().next().is_none() { Outage } else { Risk };
-                all.push(Check { severity, ..DOWN }.found(subject, why));
+                let remedy = if why.starts_with(SERVER_CERTIFICATE) { REPLACE_CERTIFICATE } else { DOWN.remedy };
+                all.push(Check { severity, remedy, ..DOWN }.found(subject, why));
                 continue;
             }
         };
@@ -88,6 +89,7 @@ fn of_primary(facts: &ServerFacts, subject: &str, copies: Copies) -> Vec<Finding
     rows.into_iter().filter(|(is_so, ..)| *is_so).map(|(_, check, finding)| check.found(subject, finding)).collect()
 }
 
+const REPLACE_CERTIFICATE: &str = "correct its certificate or the replica's ca_file, and reload Postgres";
 const DOWN: Check = Check {
     name: "postgres-down",
     severity: Outage,
@@ -274,6 +276,13 @@ mod tests {
         ] {
             assert_eq!(found(servers, Copies::Standby), checks);
         }
+    }
+
+    #[test]
+    fn a_server_with_an_unusable_certificate_needs_no_restart() {
+        let remedy = |why: String| judge(&answers(vec![Err(why)]), Copies::One, "us").remove(0).remedy;
+        assert_eq!(remedy(format!("{SERVER_CERTIFICATE} has expired")), REPLACE_CERTIFICATE);
+        assert_eq!(remedy("refused".into()), DOWN.remedy);
     }
 
     #[test]

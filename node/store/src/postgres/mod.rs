@@ -41,7 +41,9 @@ mod snapshots;
 mod text;
 mod versions;
 
-pub use holdfast_postgres::{Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls, Refusal};
+pub use holdfast_postgres::{
+    Copies, NewestTimeline, PgCertificate, PgConfig, PgServer, PgTls, Refusal, SERVER_CERTIFICATE,
+};
 
 pub use activity::{Activity, ReplicaRow};
 pub use caches::PgCaches;

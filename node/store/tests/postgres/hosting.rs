@@ -6,7 +6,7 @@ use std::time::Duration;
 use holdfast_model::{Batch, Store};
 use holdfast_postgres::server::{reserve_address, set};
 use holdfast_postgres::{Purpose, Session};
-use holdfast_store::postgres::{Copies, PgConfig, PgReader, PgServer, ServerFacts};
+use holdfast_store::postgres::{Copies, PgConfig, PgReader, PgServer, PgTls, SERVER_CERTIFICATE, ServerFacts};
 use tokio::time::{sleep, timeout};
 
 use crate::server::{Pair, Server, open, until};
@@ -97,6 +97,48 @@ async fn pgbouncer_is_refused_by_name() {
         let why = timeout(SOON, refusal).await.unwrap();
         assert!(why.contains("PgBouncer") && why.contains("connect to Postgres itself"), "{mode} {ignored}: {why}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_certificate_from_openssls_defaults_is_refused_with_a_command_that_makes_a_good_one() {
+    let mut server = Server::quick().await;
+    let files = server.folder().join("made");
+    std::fs::create_dir(&files).unwrap();
+    for (setting, file) in [("ssl_cert_file", "server.crt"), ("ssl_key_file", "server.key")] {
+        let sql = format!("ALTER SYSTEM SET {setting} = '{}'", server.folder().join(file).display());
+        server.admin().await.batch_execute(&sql).await.unwrap();
+    }
+    let mut serve = async |script: &str, ca: &str| {
+        let made = Command::new("sh").args(["-ec", script]).current_dir(&files).output().unwrap();
+        assert!(made.status.success(), "{script}: {}", String::from_utf8_lossy(&made.stderr));
+        for file in ["server.crt", "server.key"] {
+            server.write_for_postgres(file, &std::fs::read_to_string(files.join(file)).unwrap());
+        }
+        server.admin().await.batch_execute("ALTER SYSTEM SET ssl = on").await.unwrap();
+        server.crash();
+        server.launch().await;
+        let config = PgConfig {
+            servers: vec![PgServer { host: "localhost".into(), port: server.port }],
+            tls: PgTls::Require { ca_file: files.join(ca) },
+            ..server.config()
+        };
+        ServerFacts::of(&config.servers[0], &config).await.map(drop)
+    };
+    let new = "openssl req -new -nodes -subj /CN=localhost -keyout server.key";
+
+    let why = serve(&format!("{new} -x509 -out server.crt"), "server.crt").await.unwrap_err();
+    assert!(why.starts_with(&format!("{SERVER_CERTIFICATE} is a CA certificate")), "{why}");
+
+    let without_extensions = format!(
+        "openssl req -new -nodes -x509 -subj /CN=root -keyout ca.key -out ca.crt
+         {new} | openssl x509 -req -CA ca.crt -CAkey ca.key -out server.crt"
+    );
+    let why = serve(&without_extensions, "ca.crt").await.unwrap_err();
+    assert!(why.split_once(':').unwrap().0.contains("subjectAltName"), "{why}");
+
+    let advice: Vec<_> = why.split('`').map(|part| part.replace("HOST", "localhost")).collect();
+    assert_eq!(serve(&advice[1], "server.crt").await, Ok(()));
+    assert_eq!(serve(&format!("{} {}", advice[1], advice[3]), "ca.crt").await, Ok(()));
 }
 
 struct PgBouncer(Child);
