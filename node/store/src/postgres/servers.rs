@@ -21,7 +21,8 @@ pub struct ServerFacts {
     pub waits_for_standby: bool,
     pub connected_standbys: i64,
     pub archives: bool,
-    /// The newest attempt to archive a file of the log has failed, or files have been waiting for minutes.
+    /// The newest attempt to archive a file of the log has failed, or files have been waiting for minutes. Never set
+    /// while `archive_mode` is off.
     pub archive_fails: bool,
     /// A replication slot that nobody reads, and that may keep any amount of log.
     pub abandoned_slot: Option<String>,
@@ -51,7 +52,7 @@ const FACTS: &str = "SELECT clock_timestamp(),
     (SELECT count(*) FROM pg_stat_replication),
     current_setting('archive_mode') <> 'off' AND (COALESCE(current_setting('archive_library', true), '') <> ''
         OR current_setting('archive_command') !~ '^ *(:|(/usr)?(/bin/)?true)? *$'),
-    (SELECT COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false)
+    current_setting('archive_mode') <> 'off' AND (SELECT COALESCE(last_failed_time > COALESCE(last_archived_time, '-infinity'), false)
         OR CASE WHEN pg_is_in_recovery() OR to_regproc('aurora_version') IS NOT NULL THEN false
             WHEN pg_current_wal_lsn() - '0/0' <= backlog THEN false
             ELSE COALESCE(last_archived_wal, '') < pg_walfile_name(pg_current_wal_lsn() - backlog)

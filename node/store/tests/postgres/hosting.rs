@@ -81,6 +81,31 @@ async fn a_server_that_hides_its_log_serves_the_node() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_archive_that_is_turned_off_does_not_fail() {
+    let mut server = Server::quick().await;
+    let config = server.config();
+    let archive_fails = async || ServerFacts::of(&config.servers[0], &config).await.unwrap().archive_fails;
+    let admin = server.admin().await;
+    set(&admin, "archive_command", "false").await;
+    set(&admin, "archive_mode", "on").await;
+    server.crash();
+    server.launch().await;
+    let admin = server.admin().await;
+    admin.batch_execute("CREATE TABLE written (); SELECT pg_switch_wal()").await.unwrap();
+    until(&admin, "SELECT failed_count > 0 FROM pg_stat_archiver").await;
+    assert!(archive_fails().await);
+
+    set(&admin, "archive_command", "").await;
+    set(&admin, "archive_mode", "off").await;
+    // Unlike a crash, this keeps the statistics.
+    assert!(server.command("pg_ctl").args(["stop", "--pgdata=data"]).output().unwrap().status.success());
+    server.crash();
+    server.launch().await;
+    until(&server.admin().await, "SELECT failed_count > 0 FROM pg_stat_archiver").await;
+    assert!(!archive_fails().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pgbouncer_is_refused_by_name() {
     let server = Server::quick().await;
     // Without the second setting, PgBouncer refuses our session's settings. With it, it drops them silently.
