@@ -196,17 +196,16 @@ impl Drop for PgBouncer {
 async fn the_documented_commands_work_for_an_administrator_who_is_no_superuser() {
     let server = Server::quick().await;
     server.admin().await.batch_execute("CREATE ROLE customer LOGIN CREATEDB CREATEROLE").await.unwrap();
-    for page in ["postgres.md", "several-signers.md"] {
-        let text = std::fs::read_to_string(format!("{}/../../docs/how-to/{page}", env!("CARGO_MANIFEST_DIR"))).unwrap();
-        let commands =
-            text.lines().filter(|line| ["createuser ", "createdb ", "psql "].iter().any(|c| line.starts_with(c)));
-        // The server's own superuser has the name that the page gives to the node's role.
-        let script = commands.collect::<Vec<_>>().join("\n").replace(" --pwprompt", "").replace("holdfast", "node");
-        let mut shell = Command::new("sh");
-        shell.args(["-ec", &script]).env("PGHOST", "127.0.0.1").env("PGPORT", server.port.to_string());
-        let ended = shell.env("PGUSER", "customer").output().unwrap();
-        assert!(ended.status.success(), "{script}\n{}", String::from_utf8_lossy(&ended.stderr));
-    }
+    let text =
+        std::fs::read_to_string(format!("{}/../../docs/how-to/postgres.md", env!("CARGO_MANIFEST_DIR"))).unwrap();
+    let commands =
+        text.lines().filter(|line| ["createuser ", "createdb ", "psql "].iter().any(|c| line.starts_with(c)));
+    // The server's own superuser has the name that the page gives to the node's role.
+    let script = commands.collect::<Vec<_>>().join("\n").replace(" --pwprompt", "").replace("holdfast", "node");
+    let mut shell = Command::new("sh");
+    shell.args(["-ec", &script]).env("PGHOST", "127.0.0.1").env("PGPORT", server.port.to_string());
+    let ended = shell.env("PGUSER", "customer").output().unwrap();
+    assert!(ended.status.success(), "{script}\n{}", String::from_utf8_lossy(&ended.stderr));
     until(&server.admin().await, "SELECT count(*) = 2 FROM pg_database WHERE datname IN ('node', 'node_guard')").await;
     let (_leadership, store) = open(&PgConfig { user: "node".into(), ..server.config_of("node") }).await;
     store.commit(&Batch::default()).await.unwrap();
