@@ -134,7 +134,7 @@ pub async fn fetch(
 }
 
 async fn get(outbound: Outbound, tls: Arc<ClientConfig>, url: &FetchUrl, limit: usize) -> Result<Bytes, BoxError> {
-    let response = client(outbound, tls).oneshot(request(&url.to_string(), None)?).await?;
+    let response = send(client(outbound, tls), request(&url.to_string(), None)?).await?;
     if response.status() != 200 {
         return Err(format!("the server answered {}", response.status()).into());
     }
@@ -160,7 +160,7 @@ pub async fn page(
         let request = request(url, None)?;
         require_https(request.uri())?;
         let response =
-            FollowRedirect::with_policy(client(outbound.clone(), tls.clone()), policy).oneshot(request).await?;
+            send(FollowRedirect::with_policy(client(outbound.clone(), tls.clone()), policy), request).await?;
         Ok::<_, BoxError>((response.status().as_u16(), body(response, limit).await?))
     };
     let answer = tokio::time::timeout(patience, follow).await.map_err(|_| format!("timed out after {patience:?}"))?;
@@ -176,7 +176,7 @@ pub async fn call(url: &str, json: Option<String>, limit: usize, patience: Durat
     let call = async {
         let request = request(url, json)?;
         let tls = tls(request.uri().scheme_str() == Some("https"), None)?;
-        let response = client(Outbound::default(), tls).oneshot(request).await?;
+        let response = send(client(Outbound::default(), tls), request).await?;
         if !response.status().is_success() {
             return Err(format!("the server answered {}", response.status()).into());
         }
@@ -199,6 +199,17 @@ fn client(
     });
     let connector = HttpsConnector::from((connect, tls));
     Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector).map_err(BoxError::from)
+}
+
+/// Erases the type of the future, because the compiler cannot prove that a caller which awaits it is `Send`.
+fn send<S>(
+    client: S,
+    request: Request<Full<Bytes>>,
+) -> std::pin::Pin<Box<dyn Future<Output = Result<Response<Incoming>, BoxError>> + Send>>
+where
+    S: Service<Request<Full<Bytes>>, Response = Response<Incoming>, Error = BoxError, Future: Send> + Send + 'static,
+{
+    Box::pin(client.oneshot(request))
 }
 
 fn request(url: &str, json: Option<String>) -> Result<Request<Full<Bytes>>, BoxError> {
