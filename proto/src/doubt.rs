@@ -8,6 +8,11 @@ use std::fmt;
 
 use crate::error::Error;
 
+/// The rule of a call whose idempotency key belongs to another request, which may have paid.
+pub const KEY_IN_USE: &str = "key-in-use";
+/// The rule of a call without an idempotency key whose payment hash is paid already, or is being paid.
+pub const NO_KEY: &str = "no-key";
+
 const BEFORE_RULE: &str = "in doubt under rule ";
 
 /// Says that the node cannot tell whether a request was carried out. Do not refund it, and repeat it only under the same
@@ -19,7 +24,7 @@ pub struct MayBeDone {
 }
 
 impl MayBeDone {
-    /// `rule` names the records that are lost, and `why` tells the caller what to do.
+    /// `rule` names the cause of the doubt, and `why` tells the caller what to do.
     pub fn new(rule: impl Into<String>, why: impl Into<String>) -> Self {
         Self { rule: rule.into(), why: why.into() }
     }

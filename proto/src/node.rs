@@ -26,6 +26,9 @@ pub const PEER_UNREACHABLE: &str = "peer-unreachable";
 /// The rule that refuses a submitted call which may be older than an answer that it is not paid.
 pub const LATE: &str = "late";
 
+/// Why `SendCoins` refuses a request that has neither `amount_sat` nor `send_all`.
+pub const AMOUNT_MISSING: &str = "is missing: give the amount, or set send_all to send everything";
+
 /// The domain of the [`ErrorInfo`](tonic_types::ErrorInfo) that every error carries.
 const DOMAIN: &str = "holdfast";
 const RULE: &str = "rule";
@@ -48,6 +51,11 @@ pub fn peer_unavailable(error: Error) -> Status {
 pub fn is_peer_unavailable(status: &Status) -> bool {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN && info.reason == "UNAVAILABLE");
     info.is_some_and(|info| info.metadata.get(PARTY).is_some_and(|party| party == PEER))
+}
+
+/// Returns the reason of an error that [`status`] made, such as `NOT_FOUND`.
+pub fn reason(status: &Status) -> Option<String> {
+    status.get_details_error_info().filter(|info| info.domain == DOMAIN).map(|info| info.reason)
 }
 
 fn encode(error: Error, party: &str) -> Status {

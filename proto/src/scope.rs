@@ -5,7 +5,12 @@
 
 use std::{fmt, str::FromStr};
 
+use bitcoin::hashes::{Hash, sha256};
+
 use crate::{error::Error, node::v1::OwnedKind};
+
+/// The most bytes that an idempotency key may have.
+const LONGEST_KEY: usize = 256;
 
 /// A name of letters, digits, hyphens and underscores. So it needs no escaping in a key or in SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -23,6 +28,26 @@ impl Scope {
             OwnedKind::Unspecified => "other",
         };
         format!("scope:{self}:{kind}:")
+    }
+
+    /// Puts the scope before a client's key, unless it is there already. A key that would become too long is hashed.
+    pub fn key(&self, kind: OwnedKind, key: &str) -> String {
+        let prefix = self.prefix(kind);
+        if key.is_empty() || key.starts_with(&prefix) {
+            key.to_owned()
+        } else if prefix.len() + key.len() <= LONGEST_KEY {
+            format!("{prefix}{key}")
+        } else {
+            format!("{prefix}{}", sha256::Hash::hash(key.as_bytes()))
+        }
+    }
+
+    /// Returns what a gateway would have made of the same client's key for another kind. A key without a scope stays as it is.
+    pub fn as_kind(key: &str, kind: OwnedKind) -> String {
+        match (Self::of_key(key), key.splitn(4, ':').nth(3)) {
+            (Some(scope), Some(clients)) => scope.key(kind, clients),
+            _ => key.to_owned(),
+        }
     }
 
     /// The scope that an idempotency key names.
@@ -45,5 +70,20 @@ impl FromStr for Scope {
 impl fmt::Display for Scope {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_key_of_a_payment_leads_to_that_of_a_withdrawal_at_any_length() {
+        let scope: Scope = "spot".parse().unwrap();
+        for key in (1..=300).map(|length| "k".repeat(length)).chain(["a:b".into(), "scope:spot:transaction:k".into()]) {
+            let as_withdrawal = Scope::as_kind(&scope.key(OwnedKind::Spend, &key), OwnedKind::Transaction);
+            assert_eq!(as_withdrawal, scope.key(OwnedKind::Transaction, &key));
+        }
+        assert_eq!(Scope::as_kind("a:b:c:d", OwnedKind::Transaction), "a:b:c:d");
     }
 }

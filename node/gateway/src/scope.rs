@@ -13,7 +13,7 @@ use bitcoin::{
 };
 use holdfast_client::v1::{self, OwnedKind, PaymentDirection, event::Subject};
 use holdfast_input::value::pasted;
-use holdfast_proto::scope::Scope;
+use holdfast_proto::{error::Error, node, scope::Scope};
 use hyper::body::Bytes;
 use prost_reflect::{DynamicMessage, Value};
 use tonic::{Code, Status};
@@ -48,9 +48,7 @@ const OPEN: &[&str] = &[
     "SendKeysend",
     "CreateRefund",
     "SendCoins",
-    "SettleBudget",
 ];
-const LONGEST_KEY: usize = 256;
 /// The node checks this many ids in one call.
 const AT_ONCE: usize = 1000;
 
@@ -60,14 +58,9 @@ type Thing = (OwnedKind, String);
 impl Call {
     /// Puts the token's scope before an idempotency key, unless it is there already.
     pub fn scope_key(&self, kind: OwnedKind, key: &mut String) {
-        let Some(prefix) = self.token.scope.as_ref().map(|scope| scope.prefix(kind)) else { return };
-        if key.is_empty() || key.starts_with(&prefix) {
-            return;
+        if let Some(scope) = &self.token.scope {
+            *key = scope.key(kind, key);
         }
-        *key = match prefix.len() + key.len() <= LONGEST_KEY {
-            true => format!("{prefix}{key}"),
-            false => format!("{prefix}{}", sha256::Hash::hash(key.as_bytes())),
-        };
     }
 
     /// The same for the key in a request. Calls that spend get theirs earlier, with their order.
@@ -78,7 +71,7 @@ impl Call {
             "CreateOffer" => OwnedKind::Offer,
             "NewAddress" => OwnedKind::Address,
             "GetPayment" => OwnedKind::Spend,
-            "BumpTransaction" | "CancelWithdrawal" => OwnedKind::Transaction,
+            "BumpTransaction" | "CancelWithdrawal" | "GetWithdrawal" => OwnedKind::Transaction,
             _ => return Ok(request),
         };
         let descriptor = CONTRACT.get_message_by_name(&format!("holdfast.node.v1.{method}Request"));
@@ -150,7 +143,7 @@ impl Scoped<'_> {
                 Ok(encode(&list))
             }
             // Their keys have got the scope's prefix.
-            "CancelWithdrawal" | "NewAddress" => self.call.unscoped(method, request).await,
+            "CancelWithdrawal" | "GetWithdrawal" | "NewAddress" => self.call.unscoped(method, request).await,
             "ListTransactions" => {
                 let mut list: v1::ListTransactionsResponse = decode(self.call.unscoped(method, request).await?)?;
                 self.hide_labels(&mut list.transactions, |it| (it.txid.as_str(), &mut it.label)).await?;
@@ -264,7 +257,7 @@ impl Scoped<'_> {
     }
 
     fn unknown(&self) -> Status {
-        Status::not_found(format!("nothing in the scope {} has this id", self.scope))
+        node::status(Error::NotFound(format!("nothing in the scope {} has this id", self.scope)))
     }
 }
 

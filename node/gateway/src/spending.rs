@@ -169,9 +169,11 @@ impl Call {
         let with_id = |order: terms::Order| terms::Order { id: id.clone(), ..order };
         let payee: Payee = request.address.parse().map_err(|why: String| misuse("address", why))?;
         let given_sat = request.amount_sat.map(|sat| amount("amount_sat", sat)).transpose()?;
-        let first_sat = match payee.amount_sat_or(given_sat).map_err(|why| misuse("address", why))? {
+        let named_sat = payee.amount_sat_or(given_sat).map_err(|why| misuse("address", why))?;
+        let is_refused = named_sat.is_none() && (!request.send_all || self.token.is_limited());
+        let first_sat = match named_sat {
             Some(sat) => sat,
-            None if self.token.is_limited() => return Err(refused("a token with a limit must name the amount".into())),
+            None if is_refused => 0,
             // A replica that lies about the coins can only send more of them to the client's address.
             None => {
                 let coins = ask_all!(self.quickly(), list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
@@ -189,6 +191,9 @@ impl Call {
         }
         for (order, field) in orders.into_iter().zip(fields) {
             self.sign_terms(with_id(order), field).await?;
+        }
+        if is_refused {
+            return self.refuse_without_amount(request).await?.withdrawal.ok_or_else(no_outcome);
         }
         if self.token.is_limited() && request.max_fee_sat.is_none() {
             request.max_fee_sat = Some(self.fee_limit_sat(&request, first_sat, total_sat).await?);

@@ -43,6 +43,9 @@ pub trait Reader: Send + Sync {
     /// All small records of one namespace, by key.
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError>;
 
+    /// Whether a namespace has a record with this key.
+    async fn has_record(&self, primary: &str, key: &str) -> Result<bool, ReadError>;
+
     /// The payment with this id in one direction. A node that pays itself has both.
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError>;
 

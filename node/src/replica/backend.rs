@@ -8,7 +8,10 @@ use std::{
 use async_trait::async_trait;
 use holdfast_api::{Backend, Books, EventSource, Htlcs, NodeOps, Operators, Rows, Watched};
 use holdfast_lightning::{
-    calls::parse::{hash, time},
+    calls::{
+        key_use,
+        parse::{hash, time},
+    },
     channels::{HtlcsInFlight, backup, recovery::record},
     gateways,
     ledger::entry_message,
@@ -197,6 +200,7 @@ impl Backend for Replica {
             }
             let row = self.reader.attempt(&request.idempotency_key).await?;
             if row.is_none() {
+                key_use::must_not_be_withdrawal(&*self.reader, &request.idempotency_key).await?;
                 self.may_deny().await?;
                 if self.node().is_some_and(|node| node.restore().is_undecided()) {
                     return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));

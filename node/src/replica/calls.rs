@@ -307,6 +307,11 @@ impl LeaderCalls for ApiCalls {
         self.spent(self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await)
     }
 
+    async fn get_withdrawal(&self, request: v1::GetWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
+        self.spent(self.0.admit().await)?;
+        self.spent(self.0.onchain.get_withdrawal(request).await)
+    }
+
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
         self.recorded(Suspect::request(&request), self.0.onchain.cancel_withdrawal(request)).await
     }

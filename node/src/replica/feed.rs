@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
-use holdfast_lightning::onchain::withdrawals::record::Withdrawal;
+use holdfast_lightning::onchain::withdrawals::{events::Report, record::Withdrawal};
 use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
 use holdfast_proto::{
     error::Error,
@@ -134,10 +134,7 @@ fn message(row: EventRow) -> v1::Event {
         "onchain" => (EventTopic::Onchain, Some(Subject::Transaction(transaction(&subject)))),
         "deposit" => (EventTopic::Deposit, Some(Subject::Deposit(deposit(&subject)))),
         "leader" => (EventTopic::Leader, Some(Subject::Leader(leader(&subject)))),
-        "withdrawal" => {
-            let record = serde_json::from_value::<Withdrawal>(row.subject.clone()).ok();
-            (EventTopic::Withdrawal, record.map(|it| Subject::Withdrawal(it.into())))
-        }
+        "withdrawal" => (EventTopic::Withdrawal, withdrawal(&row.subject).map(Subject::Withdrawal)),
         "order" => (EventTopic::Order, Some(Subject::Order(v1::OrderEvent { order_id: subject.text("order_id") }))),
         "import" => (EventTopic::Import, Some(Subject::Imported(import(&subject)))),
         // Written by a newer release. Operators still need its cursor.
@@ -179,8 +176,15 @@ fn payment(of: &Fields<'_>) -> v1::Payment {
         update_time: of.time("updated_ms"),
         sequence: of.number("sequence").unwrap_or(0),
         settle_sequence: of.number("settle_sequence").unwrap_or(0),
+        idempotency_key: of.text("idempotency_key"),
         ..Default::default()
     }
+}
+
+/// The subject is either a step of the withdrawal's transaction, or the record of its wait for approval.
+fn withdrawal(subject: &Value) -> Option<v1::Withdrawal> {
+    let step = serde_json::from_value::<Report>(subject.clone()).map(Into::into);
+    step.or_else(|_| serde_json::from_value::<Withdrawal>(subject.clone()).map(Into::into)).ok()
 }
 
 fn channel(of: &Fields<'_>) -> v1::ChannelEvent {

@@ -152,7 +152,9 @@ pub async fn a_request_without_a_body_stalls_no_reader(scene: &Scene, gateway: &
 
 /// The hash of a payment that has failed.
 fn failed(payment: &Value) -> Option<String> {
-    payment["status"].as_str()?.ends_with("FAILED").then(|| text(&payment["payment_hash"]).to_owned())
+    // The failure of an attempt that was retried names its key, and no hash.
+    let hash = payment["payment_hash"].as_str().filter(|hash| !hash.is_empty())?;
+    payment["status"].as_str()?.ends_with("FAILED").then(|| hash.to_owned())
 }
 
 /// Serves a webhook, and returns its table for a gateway's configuration.

@@ -14,7 +14,7 @@ pub async fn pasted_payees_are_paid(scene: &Scene) {
     let paid = client.pay_invoice(v1::PayInvoiceRequest { invoice: uri.clone(), ..Default::default() }).await;
     let paid = paid.unwrap().into_inner();
     assert_eq!((paid.status(), paid.amount_msat), (PaymentStatus::Succeeded, Some(2_000_000)));
-    // Without the URI's amount, this request would send everything.
+    // Without the URI's amount, this request would be refused.
     let sent = client.send_coins(v1::SendCoinsRequest { address: uri, ..Default::default() }).await.unwrap();
     assert_eq!(sent.into_inner().amount_sat, 2000);
 

@@ -87,7 +87,7 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
         v1::PayOfferRequest { payer_note: "another cake".into(), ..request },
     ] {
         let refusal = Error::from(client.pay_offer(other).await.unwrap_err());
-        assert!(matches!(&refusal, Error::Misuse { field, .. } if field == "idempotency_key"), "{refusal}");
+        assert!(refusal.to_string().contains("in doubt under rule key-in-use"), "{refusal}");
     }
 
     // Alice claims our refund.

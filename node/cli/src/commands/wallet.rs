@@ -431,6 +431,7 @@ async fn send(
         more_payouts,
         max_fee_sat: how.max_fee.map(|fee| fee.msat / 1000),
         send_when_approved: true,
+        send_all: amount_sat.is_none(),
     };
     let call = async |mut c: Client| {
         let mut answer = c.send_coins(request.clone()).await?;

@@ -105,6 +105,7 @@ pub async fn send_coins(call: Call, request: lnrpc::SendCoinsRequest) -> Result<
     let request = v1::SendCoinsRequest {
         address: addr,
         amount_sat: (!send_all).then_some(amount),
+        send_all,
         fee_rate_sat_per_vb: fee_rate(&call, sat_per_vbyte, sat_per_byte, target_conf).await?,
         utxos: outpoints.iter().map(outpoint_text).collect(),
         label,

@@ -2,6 +2,7 @@
 //!
 //! Most calls pass through unchanged, with an idempotency key if they lack one. Those that spend get their order.
 
+mod keyless;
 pub mod openapi;
 pub mod resolve;
 
@@ -18,6 +19,7 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
+use self::keyless::pay_hash;
 use crate::{
     confirmed::Confirmed,
     contract::CONTRACT,
@@ -156,8 +158,9 @@ async fn handover(call: Call, request: v1::HandoverRequest) -> Result<v1::Handov
 }
 
 async fn pay_invoice(call: Call, mut request: v1::PayInvoiceRequest) -> Result<v1::Payment, Status> {
+    let has_key = !request.idempotency_key.is_empty();
     let msat = call.authorise_invoice(&mut request).await?;
-    call.submit_payment(Spend::PayInvoice(request), msat).await
+    pay_hash(&call, Spend::PayInvoice(request), msat, has_key).await
 }
 
 async fn pay_offer(call: Call, mut request: v1::PayOfferRequest) -> Result<v1::Payment, Status> {
@@ -166,8 +169,9 @@ async fn pay_offer(call: Call, mut request: v1::PayOfferRequest) -> Result<v1::P
 }
 
 async fn send_keysend(call: Call, mut request: v1::SendKeysendRequest) -> Result<v1::Payment, Status> {
+    let has_key = !request.idempotency_key.is_empty();
     let msat = call.authorise_keysend(&mut request).await?;
-    call.submit_payment(Spend::SendKeysend(request), msat).await
+    pay_hash(&call, Spend::SendKeysend(request), msat, has_key).await
 }
 
 async fn create_refund(call: Call, mut request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Status> {

@@ -1,10 +1,12 @@
 //! Describes the REST form of Holdfast's own API, from its routes and the comments of its contract.
 
+use holdfast_client::v1;
 use prost_reflect::{FieldDescriptor, FileDescriptor, Kind, MessageDescriptor};
 use serde_json::{Map, Value, json};
 
 use crate::contract::CONTRACT;
 use crate::methods::Method;
+use crate::webhook::event_type;
 
 /// OpenAPI 3.1.
 pub fn document() -> Value {
@@ -17,19 +19,19 @@ pub fn document() -> Value {
     let is_ours = |message: &MessageDescriptor| message.package_name() == "holdfast.node.v1" && !message.is_map_entry();
     let messages = CONTRACT.all_messages().filter(is_ours).map(|it| (it.name().to_owned(), object(&it, |_| true)));
     let mut schemas: Map<_, _> = messages.collect();
-    let text = |about: &str| json!({ "type": "string", "description": about });
-    let properties = json!({
-        "code": { "type": "integer", "description": "the status code of gRPC" },
-        "message": text("what failed, for people"),
-        "field": text("of the request, if one is wrong"),
-        "rule": text("that has refused the call, if one has"),
-    });
-    schemas
-        .insert("Error".into(), json!({ "type": "object", "required": ["code", "message"], "properties": properties }));
+    schemas.insert("Error".into(), error());
+    schemas.insert("WebhookBody".into(), webhook_body());
+    // oapi-codegen gives the name `<Operation>Response` to a type of its own.
+    for (name, schema) in &mut schemas {
+        if let Some(operation) = name.strip_suffix("Response") {
+            schema["x-go-name"] = format!("{operation}Result").into();
+        }
+    }
+    let webhooks = json!({ "event": { "post": webhook() } });
     // Leaves out the requests, which are spread over paths and parameters, and the messages of calls that are not served.
     let mut used = Map::new();
     while let Some(name) = {
-        let text = json!([paths, used]).to_string();
+        let text = json!([paths, webhooks, used]).to_string();
         schemas.keys().find(|name| text.contains(&format!("/schemas/{name}\""))).cloned()
     } {
         used.extend(schemas.remove_entry(&name));
@@ -39,6 +41,7 @@ pub fn document() -> Value {
         "info": { "title": "Holdfast", "version": env!("CARGO_PKG_VERSION") },
         "security": [{ "token": [] }],
         "paths": paths,
+        "webhooks": webhooks,
         "components": { "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } }, "schemas": used },
     })
 }
@@ -50,9 +53,15 @@ fn operation(method: &Method, verb: &str, path: &str) -> Value {
         let place = if is_in_path(&field) { "path" } else { "query" };
         json!({ "name": field.name(), "in": place, "required": is_in_path(&field), "schema": property(&field) })
     };
-    let parameters: Vec<_> =
+    let mut parameters: Vec<_> =
         input.fields().filter(|field| verb != "POST" || is_in_path(field)).map(parameter).collect();
-    let content = |kind: &str, schema: Value| json!({ kind: { "schema": schema } });
+    if verb == "POST" && input.get_field_by_name("idempotency_key").is_some() {
+        parameters.push(header(
+            "Idempotency-Key",
+            false,
+            "Sets `idempotency_key`. If you send both, they must be equal.",
+        ));
+    }
     let (kind, about) = match call.is_server_streaming() {
         true => ("text/event-stream", "Server-sent events. The data of each is one message, and its id is the cursor."),
         false => ("application/json", "The answer."),
@@ -72,6 +81,57 @@ fn operation(method: &Method, verb: &str, path: &str) -> Value {
         operation["requestBody"] = json!({ "content": content("application/json", body) });
     }
     operation
+}
+
+fn error() -> Value {
+    let text = |about: &str| json!({ "type": "string", "description": about });
+    let properties = json!({
+        "code": { "type": "integer", "description": "the status code of gRPC" },
+        "reason": text(
+            "what a program decides by: UNAVAILABLE, STALE_TERM, INTERNAL, REFUSED, INVALID_FIELD, NOT_FOUND, \
+             ALREADY_EXISTS, UNAUTHENTICATED or UNKNOWN_CALL. After the first three, and after any that you do not know, \
+             the call may have been carried out"
+        ),
+        "message": text("what failed, for people"),
+        "field": text("of the request, if one is wrong"),
+        "rule": text("that has refused the call; with INTERNAL, the reason why the call may have been carried out"),
+    });
+    json!({ "type": "object", "required": ["code", "reason", "message"], "properties": properties })
+}
+
+/// The request that a gateway sends to each configured URL.
+fn webhook() -> Value {
+    json!({
+        "operationId": "ReceiveEvent",
+        "description": "Delivers one event in the format of Standard Webhooks. Events come in order, and at least once.",
+        "security": [],
+        "parameters": [
+            header("webhook-id", true, "The event's sequence. A repeated delivery has the same one."),
+            header("webhook-timestamp", true, "When this delivery began, in seconds since 1970."),
+            header("webhook-signature", true, "`v1,` and the HMAC-SHA256 of `ID.TIMESTAMP.BODY` in base64."),
+        ],
+        "requestBody": { "required": true, "content": content("application/json", reference("WebhookBody")) },
+        "responses": { "2XX": { "description": "Accepts the event. After any other answer, the gateway repeats it." } },
+    })
+}
+
+fn webhook_body() -> Value {
+    let types: Vec<_> = (1..).map_while(|number| v1::EventKind::try_from(number).ok()).map(event_type).collect();
+    let about = format!("Accept and ignore a type that you do not know. This version sends: {}.", types.join(", "));
+    let properties = json!({
+        "type": { "type": "string", "description": about },
+        "timestamp": { "type": "string", "format": "date-time", "description": "when the event was committed" },
+        "data": reference("Event"),
+    });
+    json!({ "type": "object", "required": ["type", "timestamp", "data"], "properties": properties })
+}
+
+fn header(name: &str, required: bool, about: &str) -> Value {
+    json!({ "name": name, "in": "header", "required": required, "description": about, "schema": { "type": "string" } })
+}
+
+fn content(kind: &str, schema: Value) -> Value {
+    json!({ kind: { "schema": schema } })
 }
 
 fn object(message: &MessageDescriptor, has: impl Fn(&FieldDescriptor) -> bool) -> Value {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, sync::LazyLock, time::Dura
 use axum::body::Body;
 use futures::{StreamExt, stream};
 use holdfast_client::{Error, v1};
-use holdfast_proto::roles::OperatorRole;
+use holdfast_proto::{doubt::MayBeDone, node, roles::OperatorRole};
 use http_body_util::BodyExt;
 use hyper::{
     Request, Response, StatusCode,
@@ -189,7 +189,8 @@ pub fn unknown(head: &Parts) -> Response<Body> {
         return error_response(&unimplemented(&call), Api::Lnd, false);
     }
     let verbs: Vec<_> = ROUTES.iter().filter(|(_, router)| router.at(path).is_ok()).map(|(verb, _)| *verb).collect();
-    let status = Status::not_found(format!("there is no call {call}: `holdfast-gateway openapi` lists them"));
+    // Clients refund after NOT_FOUND, so a typing error must not get it.
+    let status = Status::unimplemented(format!("there is no call {call}: `holdfast-gateway openapi` lists them"));
     let mut response = error_response(&status, Api::Holdfast, false);
     if let Some(allowed) = HeaderValue::from_str(&verbs.join(", ")).ok().filter(|_| !verbs.is_empty()) {
         *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;
@@ -220,11 +221,32 @@ fn error_response(status: &Status, api: Api, is_in_stream: bool) -> Response<Bod
 
 fn error(api: Api, status: &Status) -> Value {
     let (code, message) = (status.code() as i32, status.message());
-    match (api, Error::from(status.clone())) {
-        (Api::Lnd, _) => json!({ "code": code, "message": message, "details": [] }),
-        (_, Error::Refused { rule, .. }) => json!({ "code": code, "message": message, "rule": rule }),
-        (_, Error::Misuse { field, .. }) => json!({ "code": code, "message": message, "field": field }),
-        _ => json!({ "code": code, "message": message }),
+    if api == Api::Lnd {
+        return json!({ "code": code, "message": message, "details": [] });
+    }
+    let reason = node::reason(status).unwrap_or_else(|| reason_of_code(status.code()).to_owned());
+    let mut body = json!({ "code": code, "reason": reason, "message": message });
+    match Error::from(status.clone()) {
+        Error::Refused { rule, .. } => body["rule"] = rule.into(),
+        Error::Misuse { field, .. } => body["field"] = field.into(),
+        other => {
+            if let Some(doubt) = MayBeDone::in_error(&other) {
+                body["rule"] = doubt.rule().into();
+            }
+        }
+    }
+    body
+}
+
+/// Names an error that the gateway has made without details. Only an answer about a record gets the reason `NOT_FOUND`.
+fn reason_of_code(code: Code) -> &'static str {
+    match code {
+        Code::InvalidArgument => "INVALID_FIELD",
+        Code::FailedPrecondition | Code::PermissionDenied => "REFUSED",
+        Code::Unauthenticated => "UNAUTHENTICATED",
+        Code::Unimplemented => "UNKNOWN_CALL",
+        Code::Unavailable | Code::ResourceExhausted | Code::DeadlineExceeded | Code::Cancelled => "UNAVAILABLE",
+        _ => "INTERNAL",
     }
 }
 
@@ -256,6 +278,35 @@ fn response(status: StatusCode, kind: &'static str, body: Body) -> Response<Body
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_error_has_its_reason_and_its_rule_or_field() {
+        let of_node = |error: Error| node::status(error);
+        for (status, reason, rule, field) in [
+            (of_node(Error::NotFound("no payment".into())), "NOT_FOUND", None, None),
+            (of_node(Error::AlreadyExists("a payment".into())), "ALREADY_EXISTS", None, None),
+            (of_node(Error::StaleTerm { newest: 2 }), "STALE_TERM", None, None),
+            (of_node(Error::refused("token-limit", "no")), "REFUSED", Some("token-limit"), None),
+            (of_node(MayBeDone::new("database-behind", "ask").into()), "INTERNAL", Some("database-behind"), None),
+            (misuse("amount_sat", "is missing"), "INVALID_FIELD", None, Some("amount_sat")),
+            (Status::unauthenticated("the token has expired"), "UNAUTHENTICATED", None, None),
+            (Status::unknown("an earlier attempt may have been carried out"), "INTERNAL", None, None),
+        ] {
+            let body = error(Api::Holdfast, &status);
+            assert_eq!(["reason", "rule", "field"].map(|name| body[name].as_str()), [Some(reason), rule, field]);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_wrong_path_or_verb_does_not_read_as_an_unknown_payment() {
+        for (verb, path, status) in [("GET", "/holdfast/v1/paymnet", 501), ("DELETE", "/holdfast/v1/payment", 405)] {
+            let (head, ()) = Request::builder().method(verb).uri(path).body(()).unwrap().into_parts();
+            let response = unknown(&head);
+            assert_eq!(response.status().as_u16(), status);
+            let body: Value = serde_json::from_slice(&response.collect().await.unwrap().to_bytes()).unwrap();
+            assert_eq!((&body["code"], &body["reason"]), (&json!(12), &json!("UNKNOWN_CALL")));
+        }
+    }
 
     #[test]
     fn every_route_leads_to_its_call_and_names_its_fields() {

@@ -4,7 +4,6 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_client::v1::{self, PaymentDirection::Outbound, PaymentStatus::Failed, event, fence_request::Subject};
 use tokio::time::sleep;
-use tonic::{Code, Status};
 
 use crate::{
     feed::Entry,
@@ -36,40 +35,58 @@ impl Call {
 }
 
 impl Gateway {
-    /// The event for a client that sees labels. Call it right before you send that.
-    ///
-    /// After a retry under another label, the first label has failed, but the hash has not. So the event names only the label.
+    /// The event for a client that sees keys and labels. Call it right before you send that.
     pub async fn still_true(&self, event: &v1::Event) -> Option<v1::Event> {
         let Some(retry) = self.retry_of(event).await else { return Some(event.clone()) };
-        let mut then = failure(event).filter(|then| !then.label.is_empty() && then.label != retry.label)?.clone();
-        (then.payment_id, then.payment_hash, then.invoice) = Default::default();
-        Some(v1::Event { subject: Some(event::Subject::Payment(then)), ..event.clone() })
+        let attempt = failed_attempt(failure(event)?, &retry)?;
+        Some(v1::Event { subject: Some(event::Subject::Payment(attempt)), ..event.clone() })
     }
 
     /// The pending or paid payment that has replaced a failed one. Waits while no replica leads.
     pub async fn retry_of(&self, event: &v1::Event) -> Option<v1::Payment> {
         let then = failure(event)?;
         loop {
-            match self.fenced(then.payment_id.clone()).await {
-                Ok(now) => return now.filter(|now| now.status() != Failed),
-                Err(status) if status.code() == Code::NotFound => return None,
+            match self.fence(Subject::PaymentId(then.payment_id.clone())).await {
+                Ok(now) => return now.payment.filter(|now| now.status() != Failed),
                 Err(status) => tracing::debug!(error = status.message(), "cannot confirm a failure yet"),
             }
             sleep(POLL).await;
         }
     }
+}
 
-    async fn fenced(&self, payment_id: String) -> Result<Option<v1::Payment>, Status> {
-        if let Some(answer) = self.fence(Subject::PaymentId(payment_id.clone())).await? {
-            return Ok(answer.payment);
-        }
-        let request = v1::GetPaymentRequest { payment_id, direction: Outbound.into(), ..Default::default() };
-        let now = self.node.call(&request, |mut client, q| async move { client.get_payment(q).await });
-        now.await.map(Some).map_err(|failure| failure.status())
+/// After a retry, the first key has failed, but the hash has not, and neither has a label that the retry shares. So this
+/// names only what has failed. `None` if that leaves no name.
+fn failed_attempt(then: &v1::Payment, retry: &v1::Payment) -> Option<v1::Payment> {
+    let mut attempt = then.clone();
+    (attempt.payment_id, attempt.payment_hash, attempt.invoice) = Default::default();
+    if attempt.label == retry.label {
+        attempt.label.clear();
     }
+    (!attempt.idempotency_key.is_empty() || !attempt.label.is_empty()).then_some(attempt)
 }
 
 fn failure(event: &v1::Event) -> Option<&v1::Payment> {
     let Some(event::Subject::Payment(then)) = &event.subject else { return None };
     (then.direction() == Outbound && then.status() == Failed).then_some(then)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_retried_failure_names_its_key_and_nothing_that_the_retry_shares() {
+        let payment = |key: &str, label: &str| v1::Payment {
+            idempotency_key: key.into(),
+            label: label.into(),
+            ..Default::default()
+        };
+        let of_hash = |it| v1::Payment { payment_id: "ab".into(), payment_hash: "ab".into(), ..it };
+        let reported = |key, label| failed_attempt(&of_hash(payment(key, label)), &of_hash(payment("", "rent")));
+        assert_eq!(reported("first", "rent"), Some(payment("first", "")));
+        assert_eq!(reported("first", "tea"), Some(payment("first", "tea")));
+        assert_eq!(reported("", "tea"), Some(payment("", "tea")));
+        assert_eq!(reported("", "rent"), None);
+    }
 }

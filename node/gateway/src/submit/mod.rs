@@ -4,7 +4,6 @@
 //! one that is older than a denial. So it does not matter where a call waits, or for how long.
 
 mod failures;
-mod former;
 mod roll_call;
 
 use std::{slice, sync::Arc};
@@ -19,19 +18,21 @@ use holdfast_client::{
 };
 use holdfast_proto::{
     Message,
-    node::{self, LATE, signed},
+    node::{self, AMOUNT_MISSING, LATE, signed},
     signer::v1::SignedOrder,
 };
 use tonic::{Code, Response, Status};
 
 pub use self::failures::bursts;
 use crate::{
-    gateway::{Call, Gateway, status_of},
+    gateway::{Call, Gateway, misuse, status_of},
     leader::ask,
 };
 
 /// Each answer has a new reading of the leader's clock, which may prove that a call came after the denial.
 const READINGS: usize = 8;
+/// The rule of the refusal that a withdrawal without an amount takes to the leader. Its client hears of the field instead.
+const NO_AMOUNT: &str = "no-amount";
 
 impl Call {
     /// Submits a call that has its key and its orders, and may cost `msat`. Submit it again to follow it.
@@ -40,12 +41,32 @@ impl Call {
     }
 
     /// The same for a part of a payment that may cost `all_msat`.
-    pub async fn submit_part(&self, mut call: Spend, msat: u64, all_msat: u64) -> Result<v1::SubmitResponse, Status> {
+    pub async fn submit_part(&self, call: Spend, msat: u64, all_msat: u64) -> Result<v1::SubmitResponse, Status> {
         let refusal = self.token.payment_limit_msat.filter(|limit_msat| all_msat > *limit_msat).map(|limit_msat| {
             let reason =
                 format!("this may cost {all_msat}msat with its fee limit, and the token allows {limit_msat}msat");
             v1::SubmitRefusal { rule: "token-limit".into(), reason }
         });
+        self.submit_or_refuse(call, msat, refusal).await
+    }
+
+    /// Refuses a withdrawal that has no amount, and may not send everything. If it repeats one that was sent, this returns
+    /// that one, which only the leader knows.
+    pub async fn refuse_without_amount(&self, request: v1::SendCoinsRequest) -> Result<v1::SubmitResponse, Status> {
+        let (rule, reason) = match request.send_all {
+            true => ("token-limit", "a token with a limit must name the amount"),
+            false => (NO_AMOUNT, AMOUNT_MISSING),
+        };
+        let refusal = v1::SubmitRefusal { rule: rule.into(), reason: reason.into() };
+        self.submit_or_refuse(Spend::SendCoins(request), 0, Some(refusal)).await
+    }
+
+    async fn submit_or_refuse(
+        &self,
+        mut call: Spend,
+        msat: u64,
+        refusal: Option<v1::SubmitRefusal>,
+    ) -> Result<v1::SubmitResponse, Status> {
         if let Some(refusal) = &refusal {
             // A hijacked replica would use the orders.
             match &mut call {
@@ -93,9 +114,7 @@ impl Call {
                 let request = v1::SubmitRequest { arrived: Some(arrived), ..request.clone() };
                 async move { client.submit(request).await }
             };
-            let Some(answer) = self.gateway.if_served(self.patience, submit).await? else {
-                return former::submit(self, request).await;
-            };
+            let answer = self.gateway.ask_leader(self.patience, submit).await?;
             clock.set(answer.now);
             match answer.refusal {
                 None => return Ok(answer),
@@ -117,6 +136,10 @@ impl Call {
             return found;
         }
         self.fence_payments().await?;
+        if found.is_err() && !request.idempotency_key.is_empty() {
+            // The key may belong to a withdrawal that is still on its way.
+            self.fence_withdrawals().await?;
+        }
         let found = ask!(self.quickly(), get_payment, request).await?;
         self.confirm_failures(slice::from_ref(&found)).await?;
         Ok(found)
@@ -143,45 +166,23 @@ impl Call {
 }
 
 impl Gateway {
-    async fn fence(&self, subject: Subject) -> Result<Option<v1::FenceResponse>, Status> {
-        let fence = |client: Client| {
-            fence_in_a_known_form(subject.clone(), move |subject| {
-                let mut client = client.clone();
-                async move { client.fence(v1::FenceRequest { subject: Some(subject) }).await }
-            })
+    async fn fence(&self, subject: Subject) -> Result<v1::FenceResponse, Status> {
+        let request = v1::FenceRequest { subject: Some(subject) };
+        let fence = |mut client: Client| {
+            let request = request.clone();
+            async move { client.fence(request).await }
         };
         // No error may read as an answer.
-        let answer = self.if_served(Patience::Limited, fence).await;
+        let answer = self.ask_leader(Patience::Limited, fence).await;
         answer.map_err(|status| node::status(Error::unavailable(status.message())))
     }
 
-    /// `None` if the leader is of release d57b3a5, and lacks the call.
-    async fn if_served<A, F>(&self, patience: Patience, call: impl Fn(Client) -> F) -> Result<Option<A>, Status>
+    async fn ask_leader<A, F>(&self, patience: Patience, call: impl Fn(Client) -> F) -> Result<A, Status>
     where
         F: Future<Output = Result<Response<A>, Status>>,
     {
-        let work = |leader: Arc<Answer>| {
-            let answer = call(leader.client());
-            async move {
-                match answer.await {
-                    Err(status) if status.code() == Code::Unimplemented => Ok(None),
-                    answer => answer.map(|answer| Some(answer.into_inner())),
-                }
-            }
-        };
-        self.node.on_leader(patience, work).await.map_err(status_of)
-    }
-}
-
-/// An older leader does not know `Failures`, and rejects the request as one without a subject.
-async fn fence_in_a_known_form<A, F>(subject: Subject, send: impl Fn(Subject) -> F) -> Result<A, Status>
-where
-    F: Future<Output = Result<A, Status>>,
-{
-    let has_older_form = matches!(subject, Subject::Failures(_));
-    match send(subject).await {
-        Err(status) if has_older_form && status.code() == Code::InvalidArgument => send(Subject::Payments(false)).await,
-        answer => answer,
+        let answer = self.node.on_leader(patience, |leader: Arc<Answer>| call(leader.client())).await;
+        answer.map(Response::into_inner).map_err(status_of)
     }
 }
 
@@ -204,7 +205,10 @@ fn key_of(spend: &Spend) -> &str {
 }
 
 fn refused(refusal: v1::SubmitRefusal) -> Status {
-    node::status(Error::refused(refusal.rule, refusal.reason))
+    match refusal.rule.as_str() {
+        NO_AMOUNT => misuse("amount_sat", refusal.reason),
+        _ => node::status(Error::refused(refusal.rule, refusal.reason)),
+    }
 }
 
 /// Returns an order that identifies its withdrawal, but cannot pay it.
@@ -215,8 +219,6 @@ fn without_signatures(order: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use std::future::ready;
-
     use super::*;
 
     #[test]
@@ -226,25 +228,5 @@ mod tests {
         let sent = SignedOrder::decode(&without_signatures(&signed.encode_to_vec())[..]).unwrap();
         assert_eq!(sent, SignedOrder { order: vec![1], ..SignedOrder::default() });
         assert!(without_signatures(&[]).is_empty());
-    }
-
-    #[tokio::test]
-    async fn only_a_leader_that_rejects_failures_gets_the_older_form() {
-        let failures = Subject::Failures(Failures {});
-        let newer = |subject| ready(Ok(subject));
-        assert_eq!(fence_in_a_known_form(failures.clone(), newer).await.unwrap(), failures);
-
-        let leader = |error: Error| {
-            move |subject| match subject {
-                Subject::Payments(_) => ready(Ok(subject)),
-                _ => ready(Err(node::status(error.clone()))),
-            }
-        };
-        let older = leader(Error::misuse("subject", "is missing"));
-        assert_eq!(fence_in_a_known_form(failures.clone(), &older).await.unwrap(), Subject::Payments(false));
-        let malformed = fence_in_a_known_form(Subject::PaymentId("no hash".into()), &older).await;
-        assert_eq!(malformed.unwrap_err().code(), Code::InvalidArgument);
-        let away = fence_in_a_known_form(failures, leader(Error::unavailable("the signers"))).await;
-        assert_eq!(away.unwrap_err().code(), Code::Unavailable);
     }
 }

@@ -30,7 +30,7 @@ impl Gateway {
                 self.tickets.issued(spending).await;
             }
             let Some(answer) = answer.ok().filter(|answer| answer.called.is_some()) else {
-                // No replica leads, or the leader is too old for roll calls.
+                // No replica leads.
                 sleep(POLL).await;
                 continue;
             };

@@ -21,6 +21,7 @@ use tokio::{
 };
 use tonic::Status;
 
+pub use self::send::event_type;
 use self::{
     retries::{Retries, Retry},
     send::Sender,

@@ -75,9 +75,14 @@ impl Sender {
     }
 }
 
+/// The field `type` of a delivery, such as `deposit.taken_back`.
+pub fn event_type(kind: v1::EventKind) -> String {
+    kind.word().replacen('-', ".", 1).replace('-', "_")
+}
+
 fn body(event: &v1::Event) -> Result<Vec<u8>, String> {
-    let (kind, time) =
-        (event.kind().word().replacen('-', ".", 1).replace('-', "_"), event.commit_time.unwrap_or_default());
+    let kind = event_type(event.kind());
+    let time = event.commit_time.unwrap_or_default();
     let mut body = format!(r#"{{"type":"{kind}","timestamp":"{time}","data":"#).into_bytes();
     let descriptor = CONTRACT.get_message_by_name("holdfast.node.v1.Event").ok_or("the contract has no events")?;
     json::write(descriptor, event.encode_to_vec().into(), &mut body).map_err(|status| status.message().to_owned())?;

@@ -1,14 +1,28 @@
 //! Finds out what an idempotency key has been used for. All kinds of calls share one set of keys.
+//!
+//! A client takes a refusal or "not found" to mean that nothing was paid under its key, and refunds. So a key under which
+//! money has moved, or still can, gets neither answer, even if the request differs or the client uses the wrong lookup.
 
-use holdfast_model::{KeyRow, Reader};
-use holdfast_proto::error::Error;
+use bitcoin::{Txid, hashes::Hash};
+use holdfast_model::{Direction, KeyRow, PaymentRow, PaymentStatus, Reader};
+use holdfast_proto::{
+    doubt::{KEY_IN_USE, MayBeDone},
+    error::Error,
+    node::v1::OwnedKind,
+    scope::Scope,
+};
 
-use super::{idempotency::fingerprint, pending::PendingSend};
+use super::{
+    idempotency::fingerprint,
+    pending::{self, PendingSend},
+};
 use crate::commit::kv::BufferedKv;
 
 /// The namespace of the withdrawals that have waited for approval. A trigger in the database turns each new state into an
 /// event.
 pub(crate) const WITHDRAWALS: &str = "withdrawals";
+/// The namespace of the withdrawals whose key the database has lost, and whose transaction a repeated request has found.
+pub(crate) const FOUND_WITHDRAWALS: &str = "found-withdrawals";
 
 /// The furthest that a request has come under a key.
 pub(crate) enum KeyUse {
@@ -32,11 +46,108 @@ impl KeyUse {
             (None, None) => Self::Free,
         })
     }
+
+    /// Returns the error for a request that would spend under this key, which belongs to another request.
+    ///
+    /// It may be the same payment in another form, such as a batch in another order. It may also be for another payee, so
+    /// the caller never gets the earlier success.
+    pub(crate) async fn conflict(&self, reader: &dyn Reader, key: &str) -> Result<Error, Error> {
+        let earlier = match self {
+            Self::Free => return Ok(Error::unavailable("the use of this key has just changed: repeat the call")),
+            Self::Waited => "a withdrawal that has waited for approval".to_owned(),
+            Self::Pending(pending) => format!("transaction {}", pending.tx.compute_txid()),
+            Self::Done(row) => match KeyResult::read(reader, key, row).await? {
+                KeyResult::Payment(payment) if payment.status == PaymentStatus::Failed => return Ok(taken()),
+                KeyResult::FailedWithdrawal | KeyResult::NoSpending => return Ok(taken()),
+                KeyResult::Payment(payment) => format!("payment {}", hex::encode(payment.payment_id)),
+                KeyResult::Transaction(txid) => format!("transaction {txid}"),
+                KeyResult::Channel => format!("the opening of channel {}", hex::encode(&row.payment_id[..16])),
+            },
+        };
+        Ok(in_use(format!(
+            "this idempotency key was used for another request, which has begun {earlier}. Nothing more is paid: look \
+             that one up before you refund, or pay under a new key"
+        )))
+    }
 }
 
-/// The error for a request whose key belongs to another.
+/// What a committed key stands for.
+pub(crate) enum KeyResult {
+    /// The attempt to pay over Lightning that began under the key.
+    Payment(Box<PaymentRow>),
+    /// The first version of a transaction from the wallet.
+    Transaction(Txid),
+    Channel,
+    /// A withdrawal has waited for approval, and has failed.
+    FailedWithdrawal,
+    /// An invoice, an offer, an address, or the claim of a refund.
+    NoSpending,
+}
+
+impl KeyResult {
+    /// The row does not say which call has written it, so this goes by what its id names.
+    pub(crate) async fn read(reader: &dyn Reader, key: &str, row: &KeyRow) -> Result<Self, Error> {
+        let id = row.payment_id;
+        // The index of an address, and the user id of a channel, are padded with zeros.
+        let is_padded = |from: usize| id[from..].iter().all(|byte| *byte == 0);
+        Ok(if row.request == id {
+            Self::FailedWithdrawal
+        } else if let Some(payment) = reader.attempt(key).await? {
+            Self::Payment(Box::new(payment))
+        } else if is_padded(4) {
+            Self::NoSpending
+        } else if is_padded(16) {
+            Self::Channel
+        } else if reader.payment_in(id, Direction::Inbound).await?.is_some() || reader.offer(id).await?.is_some() {
+            Self::NoSpending
+        } else {
+            Self::Transaction(Txid::from_byte_array(id))
+        })
+    }
+}
+
+/// Fails if an on-chain withdrawal has this key. Call it before you answer that no Lightning payment has it.
+///
+/// It reads only committed records, so any replica can call it.
+pub async fn must_not_be_withdrawal(reader: &dyn Reader, key: &str) -> Result<(), Error> {
+    let key = Scope::as_kind(key, OwnedKind::Transaction);
+    let mut is_withdrawal = false;
+    // These come first, because the pending record is deleted once its key is committed.
+    for namespace in [WITHDRAWALS, FOUND_WITHDRAWALS, pending::NAMESPACE] {
+        is_withdrawal |= reader.has_record(namespace, &record_name(&key)).await?;
+    }
+    if let Some(row) = reader.payment_key(&key).await? {
+        let result = KeyResult::read(reader, &key, &row).await?;
+        is_withdrawal |= matches!(result, KeyResult::Transaction(_) | KeyResult::FailedWithdrawal);
+    }
+    if is_withdrawal {
+        return Err(in_use(
+            "this idempotency key belongs to an on-chain withdrawal: look it up with GetWithdrawal, or \
+             `holdfast wallet withdrawal`",
+        ));
+    }
+    Ok(())
+}
+
+/// Fails if a Lightning payment has this key. Call it before you answer that no withdrawal has it.
+pub(crate) async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), Error> {
+    match reader.attempt(&Scope::as_kind(key, OwnedKind::Spend)).await? {
+        Some(_) => Err(in_use(
+            "this idempotency key belongs to a Lightning payment: look it up with GetPayment, or \
+             `holdfast payment show --idempotency-key`",
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The error for a request whose key belongs to another, under which nothing is paid.
 pub(crate) fn taken() -> Error {
     Error::misuse("idempotency_key", "was used for another request")
+}
+
+/// The error for a call whose key belongs to another request, which may have paid.
+pub(crate) fn in_use(why: impl Into<String>) -> Error {
+    MayBeDone::new(KEY_IN_USE, why).into()
 }
 
 /// The name under which the records of this key are stored.

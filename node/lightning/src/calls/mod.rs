@@ -203,6 +203,32 @@ impl Calls {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        self.under_key(key, false, work).await
+    }
+
+    /// Like [`Self::once`], for a request whose caller may refund, or spend again, after a refusal.
+    pub async fn spend_once<T, F>(
+        &self,
+        key: Option<Key>,
+        work: impl FnOnce(Asked) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        self.under_key(key, true, work).await
+    }
+
+    async fn under_key<T, F>(
+        &self,
+        key: Option<Key>,
+        spends: bool,
+        work: impl FnOnce(Asked) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
         let (kv, reader) = (self.kv.clone(), self.reader.clone());
         let turn = key.as_ref().map(|key| key.key.clone());
         let whole = async move {
@@ -211,6 +237,7 @@ impl Calls {
                 KeyUse::Free => Asked::Now(Some(key)),
                 KeyUse::Done(row) if key.matches(row.request) => Asked::Before(row.payment_id),
                 KeyUse::Pending(pending) if pending.serves(&key) => return Err(pending.error()),
+                other if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
                 KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Waited => return Err(key_use::taken()),
             };
             work(asked).await

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::{idempotency::Key, key_use::record_name};
 use crate::commit::{kv::BufferedKv, queue::CommitLock, stored};
 
-const NAMESPACE: &str = "pending-sends";
+pub(super) const NAMESPACE: &str = "pending-sends";
 
 /// An unsigned transaction, with all that any leader needs to send it.
 #[derive(Serialize, Deserialize)]

@@ -201,6 +201,9 @@ impl Onchain {
             self.wallet.saw_unconfirmed(tx);
             self.wallet.release_coins(&pending.coins);
             if let Some(key) = key.clone() {
+                if withdrawal.is_some() {
+                    self.report_broadcast(&key.key, txid);
+                }
                 self.calls.queue().effect(key.stands_for(txid.to_byte_array()));
             }
             for prefix in owners {

@@ -260,6 +260,7 @@ pub fn payment_message(mut row: PaymentRow) -> v1::Payment {
         expired: false,
         arrival_height: row.heights.map(|[arrival, _]| count(arrival)),
         deadline_height: row.heights.map(|[_, deadline]| count(deadline)),
+        idempotency_key: String::new(),
     }
 }
 

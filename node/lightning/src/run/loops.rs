@@ -105,6 +105,7 @@ impl Background {
         spawn("receiving", node.payments.receiving.clone().receive().boxed());
         spawn("sending", finish_spending(node.clone()).boxed());
         spawn("withdrawals", resume_withdrawals(node.clone()).boxed());
+        spawn("withdrawal-events", node.onchain.clone().report_withdrawals().boxed());
         spawn("old-withdrawals", node.onchain.clone().keep_pruning_withdrawals().boxed());
         let screened = events.clone();
         spawn("screeners", async move { screened.channels.follow_screeners().await }.boxed());

@@ -187,6 +187,10 @@ impl Reader for Invoices {
         unserved()
     }
 
+    async fn has_record(&self, _: &str, _: &str) -> Result<bool, ReadError> {
+        unserved()
+    }
+
     async fn records(&self, _: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
         Ok(Vec::new())
     }
@@ -214,7 +218,7 @@ impl Reader for Invoices {
     }
 
     async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {
-        unserved()
+        Ok(None)
     }
 
     async fn forwards(&self, _: u32, _: Option<u64>, _: ForwardFilter<'_>) -> Result<Vec<ForwardRow>, ReadError> {

@@ -64,6 +64,11 @@ impl Reader for PgReader {
         PgReader::records(self, primary).await
     }
 
+    async fn has_record(&self, primary: &str, key: &str) -> Result<bool, ReadError> {
+        let sql = "SELECT FROM holdfast.kv WHERE primary_namespace = $1 AND secondary_namespace = '' AND key = $2";
+        Ok(!self.lookup(sql, &[&primary, &key], |_| Ok(())).await?.is_empty())
+    }
+
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
         PgReader::payment_in(self, payment_id, direction).await
     }

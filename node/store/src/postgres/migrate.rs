@@ -60,6 +60,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (36, "revoked_commitments", include_str!("../../migrations/0036_revoked_commitments.sql")),
     (37, "settled_transactions", include_str!("../../migrations/0037_settled_transactions.sql")),
     (38, "payments_by_scope", include_str!("../../migrations/0038_payments_by_scope.sql")),
+    (39, "withdrawal_reports", include_str!("../../migrations/0039_withdrawal_reports.sql")),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.

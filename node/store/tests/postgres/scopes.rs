@@ -128,7 +128,7 @@ async fn a_scope_lists_what_its_keys_and_offers_give_it_also_after_the_migration
 
     let schema_37 = "DROP TABLE holdfast.scoped_payments;
         DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
-        DELETE FROM holdfast.schema_addition WHERE version = 38";
+        DELETE FROM holdfast.schema_addition WHERE version >= 38";
     server.admin().await.batch_execute(schema_37).await.unwrap();
     migrate(&server.config()).await.unwrap();
     history.check(&reader).await;

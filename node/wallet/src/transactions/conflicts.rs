@@ -70,8 +70,13 @@ impl Wallet {
 
     /// Counts a transaction's outputs other than change.
     pub fn payee_count(&self, tx: &Transaction) -> usize {
+        self.payees(tx).len()
+    }
+
+    /// Returns a transaction's outputs other than change.
+    pub fn payees<'a>(&self, tx: &'a Transaction) -> Vec<&'a TxOut> {
         let wallet = &self.lock().wallet;
-        tx.output.iter().filter(|output| !wallet.is_change(&output.script_pubkey)).count()
+        tx.output.iter().filter(|output| !wallet.is_change(&output.script_pubkey)).collect()
     }
 
     /// Notes that a transaction which the wallet lacks may confirm instead of this one. Its change then waits for a block.

@@ -51,6 +51,7 @@ impl Onchain {
         }
         // Only now, because a request without a key may have had an equal order signed during the wait.
         let tied = match decide(Facts { order: self.load_order(asked).await?, ..Facts::default() }) {
+            State::New if waiting.is_none() => asked.must_say_how_much().map(|()| None)?,
             State::New => None,
             State::Lost { coin } => Some(coin),
             state => return self.answer(asked, state).await,

@@ -9,14 +9,19 @@
 //!
 //! One whose order waits for approval gets a [`record`]. `approval` then continues it without its caller, and `ending`
 //! cancels or fails it. After the broadcast, `fate` follows the transaction through its replacements.
+//!
+//! Clients follow a withdrawal by its key: `lookup` answers them, and [`events`] reports each step of its transaction.
 
 mod approval;
 mod attempt;
 mod batch;
 mod ending;
+pub mod events;
 pub(crate) mod fate;
 mod load;
+mod lookup;
 pub(super) mod origins;
+mod progress;
 pub mod record;
 pub(super) mod request;
 mod state;
@@ -25,7 +30,7 @@ pub mod unknown;
 
 use std::sync::Arc;
 
-use bitcoin::Txid;
+use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{error::Error, node::v1};
 use lightning::chain::chaininterface::BroadcasterInterface;
 
@@ -36,7 +41,10 @@ use self::{
     state::{State, decide, no_denial},
 };
 use super::Onchain;
-use crate::{calls::key_use, gateways::Submission};
+use crate::{
+    calls::key_use::{self, KeyUse},
+    gateways::{Submission, is_denial},
+};
 
 impl Onchain {
     /// Answers an operator's request.
@@ -75,6 +83,9 @@ impl Onchain {
                 state => this.answer(&request, state).await,
             };
             this.note_stranded(&request.message.idempotency_key, if answer.is_err() { tied } else { None });
+            if answer.as_ref().is_err_and(is_denial) {
+                this.note_refused(&request.message.idempotency_key);
+            }
             answer
         });
         self.calls.holding_key(key.as_ref(), whole).await
@@ -101,6 +112,7 @@ impl Onchain {
         let answer = match state {
             State::Sent { first, paying } => {
                 let _held = self.settled.recall_versions(&[first, paying]).await?;
+                self.note_found(&request.message.idempotency_key, first).await?;
                 self.sent_before(request, first, paying)
             }
             State::Waiting(record) if request.message.send_when_approved => {
@@ -109,7 +121,7 @@ impl Onchain {
             State::Waiting(record) => Err(record.error()),
             State::Failed(error) => Err(error),
             State::Pending(error) | State::Beaten(error) | State::Undecided(error) => return Err(error),
-            State::Taken => return Err(key_use::taken()),
+            State::Taken => Err(Box::pin(self.key_conflict(&request.message.idempotency_key)).await?),
             State::New | State::Lost { .. } | State::Failing => {
                 return Err(Error::unavailable("the withdrawal has just changed: repeat the call"));
             }
@@ -117,6 +129,21 @@ impl Onchain {
         // The facts may be newer than the last commit.
         self.calls.committed().await?;
         answer
+    }
+
+    /// Returns the error for a request whose key belongs to another.
+    async fn key_conflict(&self, key: &str) -> Result<Error, Error> {
+        let used = self.calls.use_of(key).await?;
+        if let KeyUse::Done(row) = &used
+            && let first = Txid::from_byte_array(row.payment_id)
+            && self.is_send(first)
+        {
+            let _held = self.settled.recall_versions(&[first]).await?;
+            if self.paying(first).is_err_and(|error| is_denial(&error)) {
+                return Ok(key_use::taken());
+            }
+        }
+        used.conflict(self.calls.reader(), key).await
     }
 
     /// Broadcasts the transaction again, in case it never reached the network.

@@ -151,6 +151,7 @@ impl From<Withdrawal> for v1::Withdrawal {
             fee_sat: it.fee_sat,
             create_time: Some(timestamp(it.created_ms)),
             sequence: it.sequence,
+            ..Self::default()
         }
     }
 }

@@ -6,7 +6,7 @@ use bitcoin::{Amount, OutPoint, ScriptBuf, Transaction, TxOut, consensus};
 use holdfast_proto::{
     Message,
     error::Error,
-    node::{signed, v1},
+    node::{AMOUNT_MISSING, signed, v1},
     signer::v1::{Order, Payout, SignedOrder, order::What},
 };
 use holdfast_wallet::Pays;
@@ -21,6 +21,21 @@ pub(super) struct Request {
     pub message: v1::SendCoinsRequest,
     pub payees: Payees,
     pub key: Option<Key>,
+}
+
+impl Request {
+    /// Fails unless the request has either an amount or `send_all`. Call it only for a new request: version 0.8 took a
+    /// missing amount for everything, and its stored requests and their repeats must keep their outcome.
+    pub(super) fn must_say_how_much(&self) -> Result<(), Error> {
+        match (self.payees.amount_sat, self.message.send_all) {
+            (None, false) => Err(Error::misuse("amount_sat", AMOUNT_MISSING)),
+            (Some(sat), true) => Err(Error::misuse(
+                "send_all",
+                format!("excludes an amount, and the request has {sat}sat: give only one"),
+            )),
+            (Some(_), false) | (None, true) => Ok(()),
+        }
+    }
 }
 
 impl Onchain {

@@ -11,7 +11,7 @@
 //! | `Failed` | its key is closed, or it has been beaten for six blocks | is refused | yes |
 //! | `Lost` | nothing is stored, but its order is tied to a coin | spends that coin, or hears "may be sent" | no |
 //! | `Undecided` | lost records may have sent it, or it is new while a loss is undecided | "may be sent" | no |
-//! | `Taken` | the key belongs to another request | is refused | yes |
+//! | `Taken` | the key belongs to another request | "may be sent", unless that one cannot pay | only if it is refused |
 //!
 //! Four rarer facts lead to these states too:
 //!

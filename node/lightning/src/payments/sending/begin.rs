@@ -7,6 +7,7 @@ use std::{
 
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
+    doubt::{MayBeDone, NO_KEY},
     error::Error,
     node::{
         Word,
@@ -27,6 +28,7 @@ use crate::{
     calls::{
         backlog::Place,
         idempotency::{Asked, Key},
+        key_use,
         outcomes::{Outcomes, Watch},
     },
     commit::queue::CommitLock,
@@ -107,15 +109,20 @@ impl Request {
         if row.invoice.as_ref().map_or(self.key.is_some(), |paid| paid.eq_ignore_ascii_case(asked)) {
             return Ok(());
         }
+        let (id, other) = (hex::encode(row.payment_id), "was used for another invoice with the same payment hash");
         Err(match self.key {
-            Some(_) => Error::misuse("idempotency_key", "was used for another invoice with the same payment hash"),
-            None if row.invoice.is_none() => Error::AlreadyExists(format!(
-                "payment {} has this hash, and pays this or another invoice: ask the payee before you pay again",
-                hex::encode(row.payment_id)
+            Some(_) if row.status == PaymentStatus::Failed => Error::misuse("idempotency_key", other),
+            Some(_) => key_use::in_use(format!(
+                "this idempotency key {other}, and has begun payment {id}. Nothing more is paid: look that one up before \
+                 you refund"
             )),
+            None if row.invoice.is_none() => {
+                let why =
+                    "has this hash, and pays this or another invoice: ask the payee before you refund or pay again";
+                MayBeDone::new(NO_KEY, format!("payment {id} {why}")).into()
+            }
             None => Error::AlreadyExists(format!(
-                "payment {} has this invoice's hash, but pays another invoice: ask the payee for a new one",
-                hex::encode(row.payment_id)
+                "payment {id} has this invoice's hash, but pays another invoice: ask the payee for a new one"
             )),
         })
     }
@@ -148,7 +155,7 @@ impl Sending {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
-        let begun = self.calls.once(outgoing.key.clone(), move |asked| async move {
+        let begun = self.calls.spend_once(outgoing.key.clone(), move |asked| async move {
             match asked {
                 Asked::Before(id) => Ok((id, None)),
                 Asked::Now(_) => Ok((id, this.begin(&outgoing, start, &place, turn).await?)),

@@ -63,7 +63,7 @@ impl Sending {
         let route = request.route.unwrap_or_default().encode_to_vec();
         let outgoing = Outgoing::new(row, &share.key, &[b"route", &id, &route], NO_BUDGET, wait)?;
         let (outgoing, over) = (outgoing.submitted(Some(submission)), self.outcomes.watch(ldk_id));
-        let begun = self.calls.once(outgoing.key.clone(), move |asked| async move {
+        let begun = self.calls.spend_once(outgoing.key.clone(), move |asked| async move {
             if matches!(asked, Asked::Before(_)) {
                 return Ok(());
             }

@@ -12,6 +12,7 @@ use holdfast_model::{
     PaymentStatus::{self, Failed, Pending, Succeeded},
 };
 use holdfast_proto::{
+    doubt::{KEY_IN_USE, MayBeDone},
     error::Error,
     node::{
         LATE, duration,
@@ -277,7 +278,8 @@ fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
     world.order_payment();
     world.keep_withdrawal("waits");
     let (answer, status) = world.keysend(world.request("waits"));
-    assert_eq!((answer.err(), status), (Some(Error::misuse("idempotency_key", "was used for another request")), None));
+    let doubt = answer.err().and_then(|error| MayBeDone::in_error(&error));
+    assert_eq!((doubt.as_ref().map(MayBeDone::rule), status), (Some(KEY_IN_USE), None));
     assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
 }
 

@@ -1,4 +1,4 @@
-//! A repeated withdrawal gets the answer of version 0.7, whatever is stored under its key.
+//! A repeated withdrawal gets a definite answer, whatever is stored under its key.
 
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_lightning::{
@@ -9,7 +9,11 @@ use holdfast_lightning::{
     onchain::withdrawals::record::{Status, Withdrawal, failure_mark},
 };
 use holdfast_model::KeyRow;
-use holdfast_proto::{doubt::MayBeDone, error::Error, node::v1};
+use holdfast_proto::{
+    doubt::{KEY_IN_USE, MayBeDone},
+    error::Error,
+    node::v1,
+};
 
 use super::{
     World,
@@ -75,7 +79,7 @@ fn kind(answer: &Result<v1::SendCoinsResponse, Error>, first: &v1::SendCoinsResp
         Ok(sent) if sent == first => "sent",
         Ok(sent) if sent.waiting.is_some() => "waits",
         Err(Error::Unavailable { .. }) => "repeat",
-        Err(Error::Misuse { field, .. }) if field == "idempotency_key" => "taken",
+        Err(error) if MayBeDone::in_error(error).is_some_and(|doubt| doubt.rule() == KEY_IN_USE) => "taken",
         Err(Error::Refused { rule, .. }) if rule == "cancelled" => "failed",
         Err(Error::Refused { rule, .. }) if rule == "denied" => "denied",
         Err(error) if MayBeDone::in_error(error).is_some() => "doubt",

@@ -1,0 +1,158 @@
+//! Answers `GetWithdrawal`: what has become of the withdrawal under an idempotency key.
+//!
+//! A client refunds after "failed" or "not found". Before either answer, the leader therefore:
+//!
+//! 1. stops or awaits the calls that gateways have taken in,
+//! 2. searches the mempool for payments that its database lacks,
+//! 3. waits until the signers would notice a database that lacks the failure.
+//!
+//! After a loss of commits, a missing key proves nothing, and the signers find an order only by its key and its payee. So
+//! the lookup knows only what a repeated request has found out.
+
+use std::{sync::Arc, time::Duration};
+
+use bitcoin::Txid;
+use holdfast_proto::{error::Error, node::v1};
+use tokio::time::timeout;
+
+use super::record::Withdrawal;
+use crate::{
+    calls::{
+        idempotency::Key,
+        key_use::{self, FOUND_WITHDRAWALS, KeyResult, KeyUse, record_name},
+    },
+    commit::stored,
+    gateways::Spending,
+    onchain::Onchain,
+    restore::{MAY_BE_LOST, may_be_done},
+};
+
+/// The namespace of the keys whose request was refused after a loss. The value is the time at which that was accepted.
+const REFUSED: &str = "refused-withdrawals";
+/// How long a lookup waits for a request that holds its key.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+impl Onchain {
+    pub async fn get_withdrawal(self: &Arc<Self>, request: v1::GetWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
+        self.calls.must_run()?;
+        self.channels.restore.admit()?;
+        let key = Key::parse(&request.idempotency_key, &[])?;
+        let key = key.ok_or_else(|| Error::misuse("idempotency_key", "is missing"))?;
+        if let Some(found) = self.look_up(&key.key).await?.filter(|found| !is_failure(found)) {
+            return Ok(found);
+        }
+        self.gateways.fence(Spending::Withdrawals, false).await?;
+        self.must_have_searched().await?;
+        let this = self.clone();
+        let look_up = Box::pin(async move { this.look_up(&request.idempotency_key).await });
+        let busy = |_| Error::unavailable("a request with this key is under way: ask again");
+        let found = timeout(PATIENCE, self.calls.holding_key(Some(&key), look_up)).await.map_err(busy)??;
+        if found.as_ref().is_none_or(is_failure) {
+            self.must_be_final(&key.key, found.is_some()).await?;
+        }
+        found.ok_or_else(|| Error::NotFound("no withdrawal has this idempotency key".into()))
+    }
+
+    /// Returns what is committed under the key.
+    async fn look_up(&self, key: &str) -> Result<Option<v1::Withdrawal>, Error> {
+        let used = self.calls.use_of(key).await?;
+        let waited = Withdrawal::get(&self.kv, key)?.map(v1::Withdrawal::from);
+        let with_state = |state: v1::WithdrawalState, rule: &str, reason: &str| v1::Withdrawal {
+            idempotency_key: key.to_owned(),
+            state: state.into(),
+            rule: rule.to_owned(),
+            reason: reason.to_owned(),
+            ..waited.clone().unwrap_or_default()
+        };
+        let found = match used {
+            KeyUse::Done(row) => match KeyResult::read(self.calls.reader(), key, &row).await? {
+                KeyResult::Transaction(first) => Some(self.signed_withdrawal(key, first, waited).await?),
+                KeyResult::FailedWithdrawal if waited.is_none() => {
+                    Some(with_state(v1::WithdrawalState::Failed, "denied", "it has failed more than 90 days ago"))
+                }
+                _ => waited,
+            },
+            KeyUse::Pending(_) => Some(with_state(v1::WithdrawalState::Pending, "", "it waits for the signers")),
+            KeyUse::Waited | KeyUse::Free => {
+                match stored::read(&self.kv, FOUND_WITHDRAWALS, &record_name(key), stored::text)? {
+                    Some(first) => Some(self.signed_withdrawal(key, first, waited).await?),
+                    None => waited,
+                }
+            }
+        };
+        self.calls.committed().await?;
+        Ok(found)
+    }
+
+    async fn signed_withdrawal(
+        &self,
+        key: &str,
+        first: Txid,
+        waited: Option<v1::Withdrawal>,
+    ) -> Result<v1::Withdrawal, Error> {
+        let _held = self.settled.recall_versions(&[first]).await?;
+        let v1::Withdrawal { token_id, create_time, sequence, .. } = waited.unwrap_or_default();
+        Ok(v1::Withdrawal { token_id, create_time, sequence, ..self.progress(key, first)?.into() })
+    }
+
+    /// Fails unless a client may refund the key, which has either failed or is unknown.
+    async fn must_be_final(&self, key: &str, has_failed: bool) -> Result<(), Error> {
+        let restore = &self.channels.restore;
+        restore.failures_witnessed().await?;
+        // The signers' answer or the mempool may just have shown that the node is an old image.
+        self.admit_withdrawal().await?;
+        if restore.is_undecided() {
+            return Err(may_be_done(MAY_BE_LOST));
+        }
+        if has_failed {
+            return Ok(());
+        }
+        key_use::must_not_be_payment(self.calls.reader(), key).await?;
+        let refused_after = stored::read_or_skip(&self.kv, REFUSED, &record_name(key), stored::be_u64);
+        match restore.loss_accepted_ms() {
+            Some(loss) if refused_after != Some(loss) => Err(may_be_done(
+                "the database has lost commits that may have sent this withdrawal: repeat its request with the same \
+                 key, so that the node can ask the signers",
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Remembers that a request was refused, and so that lost commits have not sent it.
+    pub(super) fn note_refused(&self, key: &str) {
+        if let Some(loss) = self.channels.restore.loss_accepted_ms()
+            && !key.is_empty()
+        {
+            self.kv.put(REFUSED, &record_name(key), loss.to_be_bytes().to_vec());
+        }
+    }
+
+    /// Deletes the records of [`Self::note_refused`] once no loss is recent.
+    pub(super) fn forget_refused(&self) {
+        if self.channels.restore.loss_accepted_ms().is_none() {
+            self.kv.names(REFUSED).iter().for_each(|name| self.kv.stage_delete(REFUSED, name));
+        }
+    }
+
+    /// Remembers the transaction that a repeated request has got, if the database has lost the request's key.
+    ///
+    /// The key itself stays unused. Only the signers know all versions of that transaction, so each repeat must ask them.
+    pub(super) async fn note_found(&self, key: &str, txid: Txid) -> Result<(), Error> {
+        if key.is_empty()
+            || self.channels.restore.loss_accepted_ms().is_none()
+            || !matches!(self.calls.use_of(key).await?, KeyUse::Free | KeyUse::Waited)
+        {
+            return Ok(());
+        }
+        let (name, text) = (record_name(key), txid.to_string().into_bytes());
+        if self.kv.get(FOUND_WITHDRAWALS, &name).as_ref() != Some(&text) {
+            self.kv.put(FOUND_WITHDRAWALS, &name, text);
+            self.report_broadcast(key, txid);
+        }
+        Ok(())
+    }
+}
+
+fn is_failure(withdrawal: &v1::Withdrawal) -> bool {
+    withdrawal.state() == v1::WithdrawalState::Failed
+}
