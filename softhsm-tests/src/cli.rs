@@ -1,6 +1,9 @@
 //! The `holdfast` command, run as an operator or a script would run it.
 
-use std::process::{Child, Command, Output, Stdio};
+use std::{
+    process::{Child, Command, Output, Stdio},
+    sync::atomic::{AtomicUsize, Ordering},
+};
 
 use anyhow::{Result, anyhow};
 use holdfast_local::wait::unanswered;
@@ -12,11 +15,16 @@ use crate::Scene;
 const EX_UNAVAILABLE: i32 = 69;
 const EX_TEMPFAIL: i32 = 75;
 
+static RUNS: AtomicUsize = AtomicUsize::new(0);
+
 impl Scene {
     /// `holdfast` with the operator's certificate, for all replicas. It has no terminal to ask questions on.
     pub fn holdfast(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(&self.programs().cli);
         command.arg("--config").arg(self.operator().cli_configuration()).args(arguments);
+        // Tests repeat commands on purpose, so none of them finds the idempotency key that another has left.
+        let run = RUNS.fetch_add(1, Ordering::Relaxed);
+        command.env("XDG_STATE_HOME", self.folder().join("cli-state").join(run.to_string()));
         command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
         command
     }

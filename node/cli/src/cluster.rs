@@ -12,6 +12,7 @@ use holdfast_client::{Cause, Mismatch, Node, Patience, Pins, Problem};
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     Message,
+    doubt::KEY_IN_USE,
     error::Error,
     node::v1,
     quorum::{PENDING, digest, request_id},
@@ -27,7 +28,8 @@ use tokio::{
 use tonic::{Response, Status};
 
 use crate::{
-    commands::policy, failure::Failure, idempotency::Key, lookup::Lookups, settings::Settings, shown::printable,
+    commands::policy, failure::Failure, idempotency::Key, key_files::KeyFiles, lookup::Lookups, settings::Settings,
+    shown::printable,
 };
 
 #[derive(Debug)]
@@ -65,6 +67,10 @@ impl Cluster {
 
     pub fn credentials(&self) -> &Credentials {
         &self.settings.credentials
+    }
+
+    pub fn key_files(&self) -> &KeyFiles {
+        &self.settings.key_files
     }
 
     pub fn lookups(&self) -> &Lookups {
@@ -164,12 +170,14 @@ impl Cluster {
             Err(failed) => failed,
         };
         let failure = self.explain_with_outages(&failed.cause).await;
+        // Repeating the command would not help: its key belongs to another request.
+        if failure.rule() == Some(KEY_IN_USE) {
+            return Err(failure);
+        }
         // The next leader continues a request that waits for approval.
         let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
         let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
-        // A replica that rejects the caller has not looked at the key.
-        let is_judged = matches!(Error::from(failed.status()), Error::Refused { rule, .. } if rule != "identity");
-        let is_answer = failure.exit == Exit::Software || failure.exit == Exit::NoPermission && is_judged;
+        let is_answer = failure.exit == Exit::Software || failure.exit == Exit::NoPermission && failure.is_verdict();
         let exit = if is_answer { failure.exit } else { Exit::TryAgain };
         Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))
     }

@@ -11,6 +11,25 @@ pub fn has_reader(cluster: &Cluster) -> bool {
     cluster.interactive && io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 
+/// The option of every command that asks before it pays.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct Consent {
+    /// Do not ask for confirmation; scripts are never asked
+    #[arg(short, long)]
+    yes: bool,
+}
+
+impl Consent {
+    pub fn is_needed(self, cluster: &Cluster) -> bool {
+        !self.yes && has_reader(cluster)
+    }
+
+    /// Succeeds unless a person is at the terminal, and does not answer yes.
+    pub fn ask(self, cluster: &Cluster, question: &str) -> Result<(), Failure> {
+        if self.is_needed(cluster) { confirm(question) } else { Ok(()) }
+    }
+}
+
 /// Succeeds if the person at the terminal answers yes.
 pub fn confirm(question: &str) -> Result<(), Failure> {
     ask(question, &mut io::stdin().lock(), &mut io::stderr())

@@ -6,8 +6,10 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     doubt::MayBeDone,
     error::Error,
+    node,
     tls::{ConnectError, ConnectFailure},
 };
+use serde_json::{Map, Value};
 use tonic::Status;
 
 use crate::shown::sentence;
@@ -22,20 +24,42 @@ pub struct Failure {
     pub field: Option<String>,
     /// What to do next, if nothing is wrong and the request only waits for approvers.
     pub queued: Option<String>,
+    /// Further keys for `--json`, such as the node's `reason` and `rule`.
+    pub facts: Box<Map<String, Value>>,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: None, field: None, queued: None }
+        Self { exit, message: message.into(), hint: None, field: None, queued: None, facts: Box::default() }
     }
 
     pub fn refused(rule: &str, why: &str) -> Self {
         let queued = (rule == holdfast_proto::quorum::PENDING).then(|| why.to_owned());
-        Self { queued, ..Self::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")) }
+        Self { queued, ..Self::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")) }.fact("rule", rule)
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Self { hint: Some(hint.into()), ..self }
+    }
+
+    pub fn fact(mut self, name: &str, value: impl Into<Value>) -> Self {
+        self.facts.insert(name.to_owned(), value.into());
+        self
+    }
+
+    /// The reason of the node's error, such as `NOT_FOUND`.
+    pub fn reason(&self) -> Option<&str> {
+        self.facts.get("reason")?.as_str()
+    }
+
+    /// The rule that has refused the call, or under which it is in doubt.
+    pub fn rule(&self) -> Option<&str> {
+        self.facts.get("rule")?.as_str()
+    }
+
+    /// Whether the leader has refused the request itself. A replica that rejects the caller has not looked at its key.
+    pub fn is_verdict(&self) -> bool {
+        matches!(self.reason(), Some("INVALID_FIELD" | "ALREADY_EXISTS" | "REFUSED")) && self.rule() != Some("identity")
     }
 
     /// For a connection that failed because of a certificate, theirs or ours. `None` if it failed for another reason.
@@ -51,6 +75,14 @@ impl Failure {
 
     /// For a call that was answered with an error, or not at all.
     pub fn of_call(status: &Status, endpoint: &str) -> Self {
+        let failure = Self::of_status(status, endpoint);
+        match node::reason(status) {
+            Some(reason) => failure.fact("reason", reason),
+            None => failure,
+        }
+    }
+
+    fn of_status(status: &Status, endpoint: &str) -> Self {
         if let Some(failure) = ConnectError::in_chain(status)
             .map(|error| ConnectError { endpoint: endpoint.to_owned(), ..error })
             .and_then(|error| Self::of_certificates(&error))
@@ -60,7 +92,7 @@ impl Failure {
         let answered = !status.details().is_empty();
         let error = Error::from(status.clone());
         if let Some(doubt) = MayBeDone::in_error(&error) {
-            return Self::new(Exit::TryAgain, doubt.to_string());
+            return Self::new(Exit::TryAgain, doubt.to_string()).fact("rule", doubt.rule());
         }
         match error {
             Error::Refused { rule, why } => Self::refused(&rule, &why),

@@ -4,13 +4,15 @@
 use std::{
     cell::OnceCell,
     fmt,
-    time::{Duration, Instant},
+    io::{self, Write},
+    time::{Duration, Instant, UNIX_EPOCH},
 };
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::node;
+use serde_json::json;
 
-use crate::failure::Failure;
+use crate::{cluster::Cluster, failure::Failure, key_files::Unfinished};
 
 /// The option of every command that must not be carried out twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
@@ -21,12 +23,33 @@ pub struct Once {
 }
 
 impl Once {
-    /// Like [`Self::key`], but refuses an empty key, which that takes for none.
-    pub fn nonempty_key(self) -> Result<Key, Failure> {
+    /// Like [`Self::key`], for a command that would spend again under a new key. `command` says whom it pays how much, as
+    /// the user has typed it. Call this right before the call to the node, because it [stores](crate::key_files) a new key.
+    pub async fn stored_key(self, cluster: &Cluster, command: &str) -> Result<Key, Failure> {
+        let is_given = self.idempotency_key.as_ref().is_some_and(|key| !key.is_empty());
+        let (key, files) = (self.key()?, cluster.key_files());
+        if is_given && !files.has(&key.0) {
+            return Ok(key);
+        }
+        let command = format!("{} {command}", cluster.info().await?.node_id);
+        if is_given {
+            files.resume(&command, &key.0);
+            return Ok(key);
+        }
+        match files.begin(&command, &key.0) {
+            Ok(None) => {}
+            Ok(Some(earlier)) => return Err(unfinished(&earlier, &key)),
+            Err(error) => tell_key(&key, &error, cluster.interactive),
+        }
+        Ok(key)
+    }
+
+    /// Refuses an empty key.
+    pub fn nonempty(self) -> Result<Self, Failure> {
         if self.idempotency_key.as_deref() == Some("") {
             return Err(Failure::new(Exit::Usage, "--idempotency-key is empty").hint("give a key, or omit the option"));
         }
-        self.key()
+        Ok(self)
     }
 
     /// The key that was given, or a new one. Never empty, because the node would carry out each repeated call.
@@ -36,6 +59,30 @@ impl Once {
         }
         holdfast_client::new_key().map(Key).map_err(|error| Failure::new(Exit::Software, error.to_string()))
     }
+}
+
+fn unfinished(Unfinished { key, began, path }: &Unfinished, new: &Key) -> Failure {
+    let began = node::timestamp(began.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() * 1000));
+    let message = format!("an equal command began at {began}, and ended without an outcome: it may have paid");
+    let hint = format!(
+        "to finish that one, repeat the command with `--idempotency-key {key}`; nothing is done twice\n  \
+         to pay a second time, repeat it with `--idempotency-key {new}`\n  \
+         if you know its outcome already, delete {}",
+        path.display()
+    );
+    Failure::new(Exit::TryAgain, message).hint(hint).fact("idempotency_key", key.as_str())
+}
+
+/// Prints a key that cannot be stored. For programs, it is one line of JSON.
+fn tell_key(key: &Key, error: &io::Error, interactive: bool) {
+    let message = format!("cannot store the idempotency key ({error})");
+    let hint = format!("if this command ends without an outcome, repeat it with `--idempotency-key {key}`");
+    let text = match interactive {
+        true => format!("{message}: {hint}"),
+        false => json!({ "note": { "message": message, "hint": hint, "idempotency_key": key.0 } }).to_string(),
+    };
+    // If this cannot be written, there is nowhere left to report it.
+    let _ = writeln!(io::stderr(), "{text}");
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,6 +11,7 @@ mod confirm;
 mod failure;
 mod help;
 mod idempotency;
+mod key_files;
 mod lookup;
 mod names;
 mod orders;
@@ -40,11 +41,12 @@ use args::{Args, Command};
 use cluster::Cluster;
 use commands::{leader, manual, node, payment, pki, signer, wallet, watch};
 use failure::Failure;
+use key_files::KeyFiles;
 use output::Output;
 use settings::Settings;
 
 fn main() -> ExitCode {
-    let args = match help::parse(&Vec::from_iter(std::env::args_os())) {
+    let mut args = match help::parse(&Vec::from_iter(std::env::args_os())) {
         Ok(args) => args,
         Err(error) if error.use_stderr() && wants_json() => {
             let text = without_secrets(&error).unwrap_or_else(|| error.to_string());
@@ -62,10 +64,12 @@ fn main() -> ExitCode {
         Ok(runtime) => runtime,
         Err(error) => return report(&Failure::new(Exit::Software, format!("cannot start the runtime: {error}")), json),
     };
-    match runtime.block_on(run(args)) {
-        Ok(output) => print(&output, json),
-        Err(failure) => report(&failure, json),
-    }
+    let key_files = KeyFiles::below(settings::state_folder());
+    args.connection.key_files = key_files.clone();
+    let outcome = runtime.block_on(run(args)).map(|output| print(&output, json));
+    let code = outcome.as_ref().map_or_else(|failure| report(failure, json), |exit| (*exit).into());
+    key_files.end(outcome.as_ref().copied());
+    code
 }
 
 /// For a command line that does not parse.
@@ -130,21 +134,25 @@ async fn run(args: Args) -> Result<Output, Failure> {
     }
 }
 
-fn print(output: &Output, json: bool) -> ExitCode {
+fn print(output: &Output, json: bool) -> Exit {
     if output.json.is_null() {
-        return output.exit.into();
+        return output.exit;
     }
     let text = if json { format!("{:#}", output.json) } else { output.text.trim_end().to_owned() };
     match writeln!(io::stdout(), "{text}") {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Exit::Io.into(),
-        _ => output.exit.into(),
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Exit::Io,
+        _ => output.exit,
     }
 }
 
 fn report(failure: &Failure, json: bool) -> ExitCode {
     let text = if json {
-        let Failure { exit, message, hint, .. } = failure;
-        format!("{:#}", json!({ "error": { "exit_code": *exit as u8, "message": message, "hint": hint } }))
+        let Failure { exit, message, hint, facts, .. } = failure;
+        let mut error = json!({ "exit_code": *exit as u8, "message": message, "hint": hint });
+        for (name, value) in facts.iter() {
+            error[name] = value.clone();
+        }
+        format!("{:#}", json!({ "error": error }))
     } else {
         failure.to_string()
     };

@@ -22,6 +22,7 @@ use serde::Deserialize;
 use crate::{
     approval_key::{OwnKey, Token},
     failure::Failure,
+    key_files::KeyFiles,
     lookup::{LookupTable, Lookups},
     values::duration,
 };
@@ -50,6 +51,8 @@ pub struct Connection {
     /// How long to look for a leader, and to wait for answers that do not depend on a payment, channel or transaction
     #[arg(long, global = true, value_name = "TIME", default_value = "30s", value_parser = duration)]
     pub timeout: Option<Duration>,
+    #[arg(skip)]
+    pub key_files: KeyFiles,
 }
 
 #[derive(Debug)]
@@ -63,6 +66,7 @@ pub struct Settings {
     pub patience: Duration,
     pub lookups: Lookups,
     pub pins: Option<Pins>,
+    pub key_files: KeyFiles,
 }
 
 const DEFAULT_PATIENCE: Duration = Duration::from_secs(30);
@@ -125,7 +129,15 @@ impl Settings {
         }
         let credentials = credentials.with_approval_key(approval_key.map(|key| key as _));
         let patience = args.timeout.unwrap_or(DEFAULT_PATIENCE);
-        Ok(Self { endpoints, signers, credentials, patience, lookups: file.lookup.into(), pins })
+        Ok(Self {
+            endpoints,
+            signers,
+            credentials,
+            patience,
+            lookups: file.lookup.into(),
+            pins,
+            key_files: args.key_files,
+        })
     }
 }
 
@@ -226,6 +238,11 @@ fn addresses(name: &str) -> Result<Vec<HostPort>, Failure> {
 /// An empty variable counts as unset.
 fn variable(name: &str) -> Option<PathBuf> {
     env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from)
+}
+
+/// The user's folder for the state of programs.
+pub fn state_folder() -> Option<PathBuf> {
+    variable("XDG_STATE_HOME").or_else(|| Some(variable("HOME")?.join(".local").join("state")))
 }
 
 fn default_place() -> Option<PathBuf> {

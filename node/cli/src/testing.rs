@@ -29,6 +29,8 @@ pub struct Fake {
     pub leader_api: String,
     /// Never answers, except to say who leads and what is wrong.
     pub hangs: bool,
+    /// Never answers these calls.
+    pub hangs_at: &'static [&'static str],
     /// The error that every call returns.
     pub error: Option<Error>,
     /// The error that every call returns, except those that describe the node.
@@ -69,7 +71,7 @@ impl Fake {
             answer = status.encode_to_vec();
         } else if !(self.hangs && call == "diagnose") {
             self.asked.0.lock().unwrap().push((call, request.to_vec()));
-            if self.hangs {
+            if self.hangs || self.hangs_at.contains(&call) {
                 std::future::pending::<()>().await;
             }
             if let Some(error) = self.trouble.as_ref().filter(|_| call != "get_info") {

@@ -130,6 +130,69 @@ async fn a_person_at_a_terminal_is_asked_before_the_wallet_is_emptied() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_person_at_a_terminal_is_asked_before_each_kind_of_spending() {
+    let (trust, fake) = (Trust::new(), Fake::leading());
+    let asked = fake.asked.clone();
+    let (endpoint, _stop) = trust.start(fake).await;
+    let config = trust.settings(&[&endpoint]);
+    for line in spending_commands() {
+        let line: Vec<_> = line.split(' ').chain(["--config", &config, "--idempotency-key=k"]).collect();
+        let (code, text) = at_a_terminal(&line, "no\n");
+        assert!(code == Some(64) && text.contains("5_000sat") && asked.count() == 0, "{line:?}: {text}");
+        let (_, text) = at_a_terminal(&[&line[..], &["--yes"]].concat(), "");
+        assert!(!text.contains("Type yes") && !asked.take_all().is_empty(), "{line:?}: {text}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_command_that_was_killed_stops_an_equal_one_until_its_key_has_an_outcome() {
+    let trust = Trust::new();
+    let paid = v1::Payment { status: v1::PaymentStatus::Succeeded.into(), ..Default::default() };
+    let opened = v1::Channel { funding_outpoint: "ab:0".into(), ..Default::default() };
+    let prompt = Fake::leading().answers("send_keysend", &paid).answers("open_channel", &opened);
+    let late = Fake { hangs_at: &["send_coins", "send_keysend", "create_refund", "open_channel"], ..Fake::leading() };
+    let (began, asked) = (late.asked.clone(), prompt.asked.clone());
+    let ((late, _stop), (prompt, _stop_too)) = (trust.start(late).await, trust.start(prompt).await);
+    let (config, state) = (trust.settings(&[&prompt]), trust.file("state"));
+    let environment = [("XDG_STATE_HOME", state.as_str()), ("HOLDFAST_CONFIG", &config)];
+    for line in spending_commands() {
+        let line: Vec<_> = line.split(' ').collect();
+        let mut first = Command::new(env!("CARGO_BIN_EXE_holdfast"));
+        let mut first = first.env_clear().envs(environment).args(["-e", &late]).args(&line).spawn().unwrap();
+        // The first call asks for the node's id.
+        testing::until(|| began.count() == 2).await;
+        first.kill().unwrap();
+        first.wait().unwrap();
+        let (_, request) = began.take_all().pop().unwrap();
+
+        let again = holdfast(&[&line[..], &["--json"]].concat(), &environment);
+        assert_eq!(again.status.code(), Some(75), "{line:?}: {}", stderr(&again));
+        assert!(asked.take_all().iter().all(|(call, _)| *call == "get_info"), "{line:?} has paid again");
+        let said: serde_json::Value = serde_json::from_slice(&again.stderr).unwrap();
+        let key = said["error"]["idempotency_key"].as_str().unwrap();
+        assert!(String::from_utf8_lossy(&request).contains(key), "{line:?}: {said}");
+
+        for more in [&["--idempotency-key", key][..], &[], &[]] {
+            let ran = holdfast(&[&line[..], more].concat(), &environment);
+            assert!(ran.status.success() && ran.stderr.is_empty(), "{line:?} {more:?}: {}", stderr(&ran));
+        }
+        assert!(stderr(&holdfast(&line, &environment[1..])).contains("--idempotency-key"), "{line:?}");
+        asked.take_all();
+    }
+}
+
+fn spending_commands() -> [String; 5] {
+    const NODE: &str = "02eec7245d6b7d2ccb30380bfbe2a3648cd7a942653f5aa340edcea1f283686619";
+    [
+        "wallet send bcrt1qx 5000sat".into(),
+        "wallet send-many bcrt1qx=2000sat bcrt1qy=3000sat".into(),
+        format!("payment keysend {NODE} 5000sat"),
+        "refund create 5000sat".into(),
+        format!("channel open {NODE} 900000sat --push 5000sat"),
+    ]
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn an_error_groups_digits_for_people_and_not_for_scripts() {
     let trust = Trust::new();
     let trouble = Some(holdfast_proto::error::Error::refused("loss-bound", "it needs 2500000sat"));

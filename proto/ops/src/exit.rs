@@ -8,6 +8,8 @@ pub enum Exit {
     Ok = 0,
     /// The payment failed for good, or there is no route.
     PaymentFailed = 1,
+    /// Another request has paid this invoice, or is paying it. This one has paid nothing.
+    PaymentExists = 3,
     /// The command line is wrong.
     Usage = 64,
     /// A value is wrong: an unknown channel, a bad invoice.

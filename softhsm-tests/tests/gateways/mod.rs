@@ -19,6 +19,7 @@ mod restores;
 mod routes;
 mod schema;
 mod scopes;
+mod slips;
 mod streams;
 mod tools;
 mod tracking;

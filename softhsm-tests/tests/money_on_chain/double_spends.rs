@@ -65,6 +65,8 @@ pub async fn nothing_counts_on_a_deposit_that_its_sender_took_back(scene: &Scene
     };
     let early = balance(scene, "the coins to be free", is_as_before).await?;
     ensure!(early.failed_send_txids.is_empty(), "two blocks are not final");
+    let state = || scene.ok(&["wallet", "withdrawal", "robbed"])["state"].take();
+    ensure!(state() == "pending", "two blocks are not final");
 
     scene.take_over().await?;
     scene.mine(4).await?;
@@ -77,6 +79,13 @@ pub async fn nothing_counts_on_a_deposit_that_its_sender_took_back(scene: &Scene
     ensure!(is_as_before(&late) && json!(late.failed_send_txids) == json!([sent["txid"]]), "{late:?}");
     let repeated = scene.fails(&send);
     ensure!(repeated.contains("its payee was not paid"), "{repeated}");
+    ensure!(state() == "failed");
+    let is_reported = async || {
+        let query = "SELECT FROM holdfast.events WHERE topic = 'withdrawal' AND event = 'double-spent'";
+        let count = scene.postgres().client().await?.query(query, &[]).await?.len();
+        Ok(Probe::when(count == 1, (), || format!("{count} events")))
+    };
+    scene.wait_for("the event of the failure", PROMPT, is_reported).await?;
     let query = "SELECT standing FROM holdfast_public.deposits WHERE address = $1";
     let rows = scene.postgres().client().await?.query(query, &[&ours.to_string()]).await?;
     let standings: Vec<&str> = rows.iter().map(|row| row.get(0)).collect();

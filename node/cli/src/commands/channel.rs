@@ -75,6 +75,8 @@ pub struct Open {
     max_in_flight: Option<i32>,
     #[command(flatten)]
     once: Once,
+    #[command(flatten)]
+    consent: confirm::Consent,
 }
 
 #[derive(Debug, clap::Args)]
@@ -180,7 +182,12 @@ fn channel(channel: &v1::Channel) -> Output {
 
 impl Open {
     async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
-        let key = self.once.key()?;
+        let node_id = &self.peer.node_id.0;
+        if self.push.msat > 0 {
+            self.consent
+                .ask(cluster, &format!("Give {} to {node_id} with this channel?", shown::msat(self.push.msat)))?;
+        }
+        let key = self.once.stored_key(cluster, &format!("open {node_id} {}", self.capacity.msat)).await?;
         let capacity_sat = self.capacity.whole_sat();
         let (push_msat, rate) = (self.push.msat.unsigned_abs(), self.fee_rate.map(|rate| rate.0));
         let open =

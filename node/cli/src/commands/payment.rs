@@ -1,23 +1,28 @@
 //! `holdfast payment`, and its short form `holdfast pay`.
 
+mod existing;
 mod route;
 
 use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_input::value::pasted;
 use holdfast_ops::exit::Exit;
 use holdfast_orders::payee::Payee;
-use holdfast_proto::node::{
-    self, default_max_fee_msat, signed,
-    v1::{self, PaymentDirection, PaymentStatus},
+use holdfast_proto::{
+    doubt::KEY_IN_USE,
+    node::{
+        self, default_max_fee_msat, signed,
+        v1::{self, PaymentDirection, PaymentStatus},
+    },
 };
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::route::Route;
 use crate::{
     cluster::{Call, Client, Cluster},
     commands::{Page, page},
-    confirm,
+    confirm::{self, Consent},
     failure::Failure,
     idempotency::{Once, Wait},
     lookup::{self, Found, wrong_payee},
@@ -40,6 +45,8 @@ pub enum Command {
         amount: Amount,
         #[command(flatten)]
         limits: Limits,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Show the fee and the route that a payment would try first, without sending anything
     Quote {
@@ -79,9 +86,8 @@ pub struct Send {
     /// If the invoice is this node's own, settle it without moving money
     #[arg(long)]
     allow_internal: bool,
-    /// Do not ask for confirmation; scripts are never asked
-    #[arg(short, long)]
-    yes: bool,
+    #[command(flatten)]
+    consent: Consent,
 }
 
 #[derive(Clone, Debug, clap::Args)]
@@ -173,12 +179,14 @@ impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
             Self::Send(send) => send.run(cluster).await,
-            Self::Keysend { node_id, amount, limits } => {
+            Self::Keysend { node_id, amount, limits, consent } => {
                 let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = limits;
-                let (key, wait) = (once.key()?, Wait::of(wait));
+                let payee = json!({ "invoice": { "node_id": node_id.0 } });
+                consent.ask(cluster, &question(&payee, "", Some(amount), max_fee))?;
+                let key = once.stored_key(cluster, &format!("keysend {} {}", node_id.0, amount.msat)).await?;
+                let wait = Wait::of(wait);
                 // Chosen here, because an order names its hash. A repetition must order the same one.
-                let salt = if key.to_string().is_empty() { Once::default().key()? } else { key.clone() };
-                let preimage = *cluster.credentials().derive(&format!("keysend {} {} {salt}", node_id.0, amount.msat));
+                let preimage = *cluster.credentials().derive(&format!("keysend {} {} {key}", node_id.0, amount.msat));
                 let bill = Bill::parse(&sha256::Hash::hash(&preimage).to_string());
                 let order = bill.and_then(|bill| orders::payment(bill, Some(amount), max_fee));
                 let request = v1::SendKeysendRequest {
@@ -211,11 +219,7 @@ impl Command {
                 Ok(Output { exit: Exit::Ok, ..outcome(&name.payment(cluster).await?) })
             }
             Self::Show { payment_id: None, idempotency_key } => {
-                let request = v1::GetPaymentRequest {
-                    idempotency_key: idempotency_key.unwrap_or_default(),
-                    ..Default::default()
-                };
-                let payment = cluster.on_any(async |mut c| c.get_payment(request.clone()).await).await?;
+                let payment = existing::with_key(cluster, idempotency_key.unwrap_or_default()).await?;
                 Ok(Output { exit: Exit::Ok, ..outcome(&payment) })
             }
         }
@@ -244,7 +248,7 @@ impl Send {
             let earlier = failure.hint.as_ref().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
             let invoice = payee.invoice.as_deref().unwrap_or_default();
             let again = format!("{name} makes a new invoice each time");
-            let hint = if failure.field.as_deref() == Some("idempotency_key") {
+            let hint = if is_of_key(&failure) {
                 let list = format!("holdfast payments --label {label}");
                 format!("{again}. An earlier payment with this key may have succeeded: see `{list}`")
             } else {
@@ -267,15 +271,23 @@ impl Send {
         let offer = payee.offer.as_ref().filter(|_| payee.invoice.is_none() || !self.note.is_empty());
         let text =
             offer.or(payee.invoice.as_ref()).ok_or_else(|| wrong_payee(payee.is_not("an invoice or an offer")))?;
-        self.text.clone_from(text);
+        let typed = std::mem::replace(&mut self.text, text.clone());
         let bill = Bill::parse(text);
         let asked = bill.as_ref().and_then(|bill| Some(Amount { msat: bill.amount_msat?.try_into().ok()? }));
-        if !self.yes && confirm::has_reader(cluster) {
+        if self.consent.is_needed(cluster) {
             self.ask(cluster, asked, name).await?;
         }
         let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = self.limits;
-        let (key, wait) = (once.key()?, Wait::of(wait));
         let (amount_msat, max_fee_msat) = (self.amount.map(|a| a.msat), max_fee.map(|fee| fee.msat));
+        // The node pays an invoice only once. But an offer, and a name, yield a new invoice each time.
+        let key = if offer.is_none() && name.is_empty() {
+            once.key()?
+        } else {
+            let msat = self.amount.or(asked).map_or(0, |amount| amount.msat);
+            let payee = if name.is_empty() { text } else { &typed };
+            once.stored_key(cluster, &format!("pay {} {msat}", pasted(payee).to_lowercase())).await?
+        };
+        let wait = Wait::of(wait);
         let (retry_for, idempotency_key) = (retry_for.map(node::duration), key.to_string());
         let order = bill.and_then(|bill| orders::payment(bill, self.amount, max_fee));
         let order = order.map(|what| orders::terms::once(&idempotency_key, orders::terms::payment(what, text)));
@@ -300,7 +312,7 @@ impl Send {
             };
             let call =
                 async |mut c: Client| c.pay_offer(v1::PayOfferRequest { wait: wait.left(), ..request.clone() }).await;
-            cluster.pay(&key, &request.order, call).await?
+            cluster.pay(&key, &request.order, call).await
         } else {
             if !self.note.is_empty() {
                 return Err(Failure::new(
@@ -326,9 +338,19 @@ impl Send {
             let call = async |mut c: Client| {
                 c.pay_invoice(v1::PayInvoiceRequest { wait: wait.left(), ..request.clone() }).await
             };
-            cluster.pay(&key, &request.order, call).await?
+            cluster.pay(&key, &request.order, call).await
         };
-        Ok(outcome(&payment))
+        match payment {
+            Ok(payment) => Ok(outcome(&payment)),
+            // An equal command has begun the payment under this key, with the invoice that the name had then.
+            Err(failure) if is_of_key(&failure) && cluster.key_files().is_resumed() => {
+                Ok(outcome(&existing::with_key(cluster, key.to_string()).await?))
+            }
+            Err(failure) if failure.reason() == Some("ALREADY_EXISTS") => {
+                Err(existing::explain(cluster, payee, failure).await)
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     /// `asked` is the amount of the invoice or offer.
@@ -337,6 +359,11 @@ impl Send {
         let decoded = cluster.on_any(async |mut c| c.decode(request.clone()).await).await?;
         confirm::confirm(&question(&shown::json(&decoded), name, self.amount.or(asked), self.limits.budget.max_fee))
     }
+}
+
+/// Whether the node says that the key belongs to another request.
+fn is_of_key(failure: &Failure) -> bool {
+    failure.rule() == Some(KEY_IN_USE) || failure.field.as_deref() == Some("idempotency_key")
 }
 
 fn question(decoded: &Value, name: &str, amount: Option<Amount>, max_fee: Option<Amount>) -> String {
@@ -446,8 +473,6 @@ fn route(message: &Value) -> String {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

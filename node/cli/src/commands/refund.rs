@@ -10,6 +10,7 @@ use holdfast_proto::{
 use crate::{
     cluster::{Call, Client, Cluster},
     commands::payment::{self, Budget},
+    confirm::Consent,
     failure::Failure,
     idempotency::{Once, Wait},
     orders::{self, Bill},
@@ -32,6 +33,8 @@ pub enum Command {
         expiry: Duration,
         #[command(flatten)]
         budget: Budget,
+        #[command(flatten)]
+        consent: Consent,
     },
     /// Claim a refund that somebody else created
     Claim {
@@ -51,8 +54,10 @@ pub enum Command {
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
-            Self::Create { amount, description, expiry, budget: Budget { max_fee, retry_for, label, once } } => {
-                let key = once.key()?;
+            Self::Create { amount, description, expiry, budget, consent } => {
+                let Budget { max_fee, retry_for, label, once } = budget;
+                consent.ask(cluster, &format!("Let anyone who has this refund claim {}?", shown::msat(amount.msat)))?;
+                let key = once.stored_key(cluster, &format!("refund {} {description}", amount.msat)).await?;
                 let mut request = v1::CreateRefundRequest {
                     amount_msat: amount.msat,
                     description,

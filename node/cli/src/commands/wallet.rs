@@ -1,28 +1,19 @@
 //! `holdfast wallet`, and its short form `holdfast address`.
 
 mod payouts;
+mod send;
 
 use std::path::PathBuf;
 
-use holdfast_ops::exit::Exit;
-use holdfast_orders::payee::{Lookup, Payee};
-use holdfast_proto::{
-    error::Error,
-    node::{
-        signed, status,
-        v1::{self, LabelKind},
-    },
-    quorum::PENDING,
-};
+use holdfast_proto::node::v1::{self, LabelKind};
 use serde_json::{Value, json};
 
+use self::send::How;
 use crate::{
     cluster::{Call, Client, Cluster, pages},
     commands::{Page, page},
-    confirm,
     failure::Failure,
     idempotency::Once,
-    lookup::{self, wrong_payee},
     names::TransactionName,
     orders::{self, LIFETIME, terms},
     output::Output,
@@ -91,9 +82,11 @@ pub enum Command {
         /// Send nothing if there is more. Without it, a script relies on the balance that the replica reports
         #[arg(long, value_name = "AMOUNT")]
         at_most: Option<Amount>,
-        /// Do not ask for confirmation; scripts are never asked
-        #[arg(short, long)]
-        yes: bool,
+    },
+    /// Show what has become of a withdrawal: its state, its current transaction and its confirmations
+    Withdrawal {
+        /// The idempotency key under which it was sent
+        idempotency_key: String,
     },
     /// List the withdrawals that have waited for approval, newest first
     Withdrawals {
@@ -164,24 +157,6 @@ pub struct NewAddress {
     once: Once,
 }
 
-#[derive(Clone, Debug, clap::Args)]
-pub struct How {
-    /// Fee rate of the transaction [default: bitcoind's estimate for twelve blocks]
-    #[arg(long, value_name = "SAT/VB")]
-    fee_rate: Option<FeeRate>,
-    /// Send nothing if the fee would be higher
-    #[arg(long, value_name = "AMOUNT")]
-    max_fee: Option<Amount>,
-    /// Spend only this output; may be repeated
-    #[arg(long = "utxo", value_name = "TXID:VOUT")]
-    utxos: Vec<String>,
-    /// Label for the transaction
-    #[arg(long, default_value = "", hide_default_value = true)]
-    label: String,
-    #[command(flatten)]
-    once: Once,
-}
-
 const WITHDRAWAL: &[&str] = &["idempotency_key", "state", "amount_sat", "address", "token_id", "txid", "reason"];
 
 pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure> {
@@ -216,6 +191,13 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let (json, text) = page("transactions", shown::all(&list.transactions), &columns, &list.next_page_token);
             Ok(Output::ok(json, text))
         }
+        Command::Withdrawal { idempotency_key } => {
+            let request = v1::GetWithdrawalRequest { idempotency_key };
+            let call = async |mut c: Client| c.get_withdrawal(request.clone()).await;
+            let found = shown::json(&cluster.on_leader(Call::Quick(None), call).await?);
+            let text = fields(&found, &[WITHDRAWAL, &["first_txid", "confirmations", "fee_sat", "label"]].concat());
+            Ok(Output::ok(found, text))
+        }
         Command::Withdrawals { open, page: Page { limit, page_token } } => {
             let request = v1::ListWithdrawalsRequest { page_size: limit, page_token, only_open: open };
             let call = async |mut c: Client| c.list_withdrawals(request.clone()).await;
@@ -246,33 +228,10 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             Ok(Output::ok(quote, text))
         }
         Command::SendMany { payouts, csv, how } => {
-            let mut payouts = csv.as_deref().map_or(Ok(payouts), payouts::read)?;
-            // The command line and the file's reader demand one.
-            let first = payouts.remove(0);
-            send(cluster, first.address, Sum::Sat(first.amount_sat), payouts, how).await
+            send::many(cluster, csv.as_deref().map_or(Ok(payouts), payouts::read)?, how).await
         }
-        Command::Send { address, amount, how } => {
-            let usage = |why: &str| Failure::new(Exit::Usage, why);
-            let given =
-                amount.map(|amount| amount.whole_sat().ok_or_else(|| usage("the amount must be in whole satoshi")));
-            let (address, amount_sat) = destination(cluster, &address, given.transpose()?).await?;
-            let amount_sat = amount_sat.ok_or_else(|| usage("the amount is missing: add one, such as 2500sat"))?;
-            send(cluster, address, Sum::Sat(amount_sat), vec![], how).await
-        }
-        Command::SendAll { address, how, at_most, yes } => {
-            let (address, None) = destination(cluster, &address, None).await? else {
-                return Err(wrong_payee("asks for an amount: pay it with `holdfast wallet send`".into()));
-            };
-            let most = most(cluster, &how.utxos).await?;
-            if at_most.is_some_and(|limit| most > limit.msat / 1000) {
-                let why = format!("the wallet can send {most}sat, which exceeds --at-most");
-                return sent_before(cluster, address, how).await?.ok_or_else(|| Failure::new(Exit::Data, why));
-            }
-            if !yes && confirm::has_reader(cluster) {
-                confirm::confirm(&format!("Send {}, less the fee, to {address}?", shown::sat(most)))?;
-            }
-            send(cluster, address, Sum::All { most_sat: most }, vec![], how).await
-        }
+        Command::Send { address, amount, how } => send::one(cluster, &address, amount, how).await,
+        Command::SendAll { address, how, at_most } => send::all(cluster, &address, at_most, how).await,
         Command::Bump { txid: TransactionName(txid), fee_rate: FeeRate(fee_rate_sat_per_vb), chain, once } => {
             let key = once.key()?;
             let fee = terms::once(&key.to_string(), terms::fee(fee_rate_sat_per_vb));
@@ -344,18 +303,6 @@ impl NewAddress {
     }
 }
 
-/// The address to pay, and the amount that is `given_sat` or that the payee asks for.
-async fn destination(cluster: &Cluster, text: &str, given_sat: Option<i64>) -> Result<(String, Option<i64>), Failure> {
-    let mut payee = lookup::parse(text)?;
-    let mut amount_sat = payee.amount_sat_or(given_sat.map(i64::unsigned_abs)).map_err(wrong_payee)?;
-    if let Payee { address: None, lookup: Some(Lookup::Name(name)), .. } = &payee {
-        payee = cluster.lookups().in_dns(name).await?;
-        amount_sat = payee.amount_sat_or(amount_sat).map_err(wrong_payee)?;
-    }
-    let address = payee.address.clone().ok_or_else(|| wrong_payee(payee.is_not("an on-chain address")))?;
-    Ok((address, amount_sat.map(signed)))
-}
-
 async fn utxos(cluster: &Cluster) -> Result<Vec<v1::Utxo>, Failure> {
     pages(async |page_token: String| {
         let request = v1::ListUtxosRequest { page_token, ..Default::default() };
@@ -363,87 +310,6 @@ async fn utxos(cluster: &Cluster) -> Result<Vec<v1::Utxo>, Failure> {
         Ok((list.utxos, list.next_page_token))
     })
     .await
-}
-
-/// The most that can be sent: everything in these outputs or, if none are named, everything but the reserve.
-async fn most(cluster: &Cluster, named: &[String]) -> Result<i64, Failure> {
-    if named.is_empty() {
-        let call = async |mut c: Client| c.get_balance(v1::GetBalanceRequest {}).await;
-        let balance = cluster.on_leader(Call::Quick(None), call).await?;
-        return Ok((balance.onchain_spendable_sat - balance.onchain_reserve_sat).max(0));
-    }
-    let utxos = utxos(cluster).await?;
-    let is_named = |utxo: &&v1::Utxo| named.iter().any(|name| name.eq_ignore_ascii_case(&utxo.outpoint));
-    Ok(utxos.iter().filter(is_named).map(|utxo| utxo.amount_sat).sum())
-}
-
-/// Returns the answer to an earlier `send-all` under this key, because deposits may have filled the wallet again since.
-/// The request allows no amount and no fee, so it cannot begin a withdrawal.
-async fn sent_before(cluster: &Cluster, address: String, how: How) -> Result<Option<Output>, Failure> {
-    if how.once == Once::default() {
-        return Ok(None);
-    }
-    let how = How { max_fee: Some(Amount { msat: 0 }), ..how };
-    match send(cluster, address, Sum::All { most_sat: 0 }, vec![], how).await {
-        Err(failure) if failure.field.as_deref() == Some("max_fee_sat") => Ok(None),
-        answer => answer.map(Some),
-    }
-}
-
-/// What the first payee gets.
-enum Sum {
-    Sat(i64),
-    All { most_sat: i64 },
-}
-
-async fn send(
-    cluster: &Cluster,
-    address: String,
-    sum: Sum,
-    mut more_payouts: Vec<v1::Payout>,
-    how: How,
-) -> Result<Output, Failure> {
-    let key = how.once.key()?;
-    let is_estimated = how.fee_rate.is_none() && how.max_fee.is_none();
-    for payout in &mut more_payouts {
-        let what = orders::payout(&payout.address, payout.amount_sat.unsigned_abs());
-        let order =
-            what.map(|what| terms::withdrawal(what, 0, None, is_estimated.then_some(terms::FURTHER_FEE_LIMIT_SAT)));
-        payout.order = orders::sign_terms(cluster, order.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;
-    }
-    let (amount_sat, most_sat) = match sum {
-        Sum::Sat(sat) => (Some(sat), sat),
-        Sum::All { most_sat } => (None, most_sat.max(0)),
-    };
-    let (rate, max_fee_sat) = (how.fee_rate.map(|rate| rate.0), how.max_fee.map(|fee| fee.msat.unsigned_abs() / 1000));
-    let first = orders::payout(&address, most_sat.unsigned_abs());
-    let limit_sat = if is_estimated { Some(terms::USUAL_FEE_LIMIT_SAT) } else { max_fee_sat };
-    let first = first.map(|payout| terms::withdrawal(payout, more_payouts.len(), rate, limit_sat));
-    let order = orders::sign_terms(cluster, first.map(|it| terms::once(&key.to_string(), it)), LIFETIME).await?;
-    let request = v1::SendCoinsRequest {
-        address,
-        amount_sat,
-        fee_rate_sat_per_vb: how.fee_rate.map(|rate| rate.0),
-        utxos: how.utxos,
-        label: how.label,
-        idempotency_key: key.to_string(),
-        order,
-        more_payouts,
-        max_fee_sat: how.max_fee.map(|fee| fee.msat / 1000),
-        send_when_approved: true,
-        send_all: amount_sat.is_none(),
-    };
-    let call = async |mut c: Client| {
-        let mut answer = c.send_coins(request.clone()).await?;
-        match answer.get_mut().waiting.take() {
-            // Makes the command wait, as for any other order.
-            Some(waiting) => Err(status(Error::refused(PENDING, waiting.reason))),
-            None => Ok(answer),
-        }
-    };
-    let sent = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
-    let text = fields(&sent, &["txid", "first_txid", "amount_sat", "fee_sat"]);
-    Ok(Output::ok(sent, text))
 }
 
 fn payout(text: &str) -> Result<v1::Payout, String> {

@@ -111,10 +111,12 @@ async fn a_record_without_signatures_is_refused_although_the_resolver_vouches_fo
 #[tokio::test]
 async fn a_repeated_key_does_not_read_as_a_payment_that_was_never_made() {
     let quoted = Error::NotFound("idempotency_key is only a word here".into());
-    for (trouble, is_repeated) in [(Error::misuse("idempotency_key", "other words"), true), (quoted, false)] {
+    let in_use = holdfast_proto::doubt::MayBeDone::new(holdfast_proto::doubt::KEY_IN_USE, "other words").into();
+    for (trouble, is_repeated) in [(in_use, true), (Error::misuse("idempotency_key", "other"), true), (quoted, false)] {
         let world = World::start(Fake { trouble: Some(trouble), ..Fake::leading() }).await;
         let line = ["pay", &format!("fixed@{}", world.host), "--idempotency-key", "k"];
         let why = world.run(&line).await.unwrap_err().to_string();
+        assert_eq!(why.contains("pay its invoice"), !is_repeated, "{why}");
         assert_eq!(why.contains("may have succeeded") && why.contains("--label fixed@localhost"), is_repeated, "{why}");
     }
 }

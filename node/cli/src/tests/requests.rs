@@ -109,6 +109,7 @@ async fn every_command_makes_its_call() {
         ("wallet label bcrt1qx rent".into(), "set_label"),
         ("wallet consolidate --max-coins 20".into(), "consolidate_coins"),
         ("wallet withdrawals --open".into(), "list_withdrawals"),
+        ("wallet withdrawal rent".into(), "get_withdrawal"),
         ("wallet cancel rent".into(), "cancel_withdrawal"),
         ("wallet labels".into(), "list_labels"),
         ("wallet descriptors".into(), "get_descriptors"),

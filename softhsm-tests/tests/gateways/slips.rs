@@ -1,0 +1,196 @@
+//! A caller's slip moves no money, no paid request is told to refund, and a program can follow each request by its key.
+
+use anyhow::Result;
+use bitcoin::{Address, Amount, Network, Script};
+use holdfast_local::Deployment;
+use holdfast_proto::node::v1;
+use holdfast_softhsm_tests::{
+    Scene,
+    rest::{Lines, Rest, number, text},
+};
+use serde_json::{Value, json};
+
+const SEND: &str = "POST /holdfast/v1/wallet/transactions";
+const PAY: &str = "POST /holdfast/v1/payments/invoice";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(2).counterparties(&[]).durable(false)).await?;
+    scene.fund_all(1, Amount::from_sat(1_000_000)).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let whole = Rest::with_role(&gateway, "spend", &[])?;
+    let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
+    let limited = Rest::with_role(&gateway, "spend", &["--max-payment", "1000sat"])?;
+    nothing_is_sent_without_an_amount(&scene, &whole).await?;
+
+    let mut events = shop.open("GET /holdfast/v1/events?topics=EVENT_TOPIC_WITHDRAWAL", Value::Null).await?;
+    let [one, other] = [(1, 30_000), (2, 40_000)].map(|(to, sat)| json!({ "address": payee(to), "amount_sat": sat }));
+    let batch = |first: &Value, second: &Value| {
+        let mut request = first.clone();
+        request["more_payouts"] = json!([second]);
+        request["idempotency_key"] = json!("batch");
+        request
+    };
+    let sent = whole.ok(SEND, batch(&one, &other)).await?;
+    let (_, reversed) = whole.call(SEND, batch(&other, &one)).await?;
+    assert_eq!(cause(&reversed), ["INTERNAL", "key-in-use"]);
+    assert!(text(&reversed["message"]).contains(text(&sent["txid"])), "{reversed}");
+    let own = shop.ok(SEND, json!({ "address": payee(3), "amount_sat": 5000, "idempotency_key": "own" })).await?;
+    for (rest, key) in [(&whole, "batch"), (&shop, "own")] {
+        let (_, as_payment) =
+            rest.call(&format!("GET /holdfast/v1/payment?idempotency_key={key}"), Value::Null).await?;
+        assert_eq!(cause(&as_payment), ["INTERNAL", "key-in-use"]);
+    }
+    assert_eq!(cause(&look_up(&shop, "batch").await?), ["NOT_FOUND", ""]);
+
+    // The second has spent the change of the first. The shop hears of their merge only under its own key.
+    assert_eq!(step(&mut events, "BROADCAST").await?["txid"], own["txid"]);
+    let merged = scene.ok(&["wallet", "bump", text(&own["txid"]), "--fee-rate", "30", "--chain"]);
+    assert_eq!(step(&mut events, "REPLACED").await?["txid"], merged["txid"]);
+    let txid = text(&merged["txid"]).parse()?;
+    scene.confirm(&[txid]).await?;
+    assert_eq!(step(&mut events, "MINED").await?["confirmations"], 1);
+    scene.bitcoind().reorganise(1).await?;
+    step(&mut events, "TAKEN_BACK").await?;
+    scene.take_over().await?;
+    scene.confirm(&[txid]).await?;
+    scene.mine(5).await?;
+    step(&mut events, "MINED").await?;
+    assert_eq!(step(&mut events, "CONFIRMED").await?["confirmations"], 6);
+    for (rest, key, first, sat) in [(&whole, "batch", &sent, 70_000), (&shop, "own", &own, 5000)] {
+        let found = look_up(rest, key).await?;
+        assert_eq!((&found["txid"], &found["first_txid"]), (&merged["txid"], &first["txid"]), "{found}");
+        assert_eq!((text(&found["state"]), number(&found["confirmations"])), ("WITHDRAWAL_STATE_SENT", 6));
+        assert_eq!(number(&found["amount_sat"]), sat);
+    }
+    assert_eq!(scene.ok(&["wallet", "withdrawal", "batch"])["txid"], merged["txid"]);
+
+    let sweep = json!({ "address": payee(4), "send_all": true, "idempotency_key": "sweep" });
+    assert_eq!(cause(&limited.call(SEND, sweep.clone()).await?.1), ["REFUSED", "token-limit"]);
+    let swept = whole.ok(SEND, sweep.clone()).await?;
+    assert_eq!(scene.balance().await?.onchain_spendable_sat, 0);
+    // Neither a limit nor the form of version 0.8 denies what was sent.
+    assert_eq!(limited.ok(SEND, sweep).await?, swept);
+    assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep" })).await?, swept);
+    Ok(())
+}
+
+async fn nothing_is_sent_without_an_amount(scene: &Scene, rest: &Rest) -> Result<()> {
+    let to = payee(0);
+    for (request, field) in [
+        (json!({ "address": to }), "amount_sat"),
+        (json!({ "address": to, "amount_sat": null, "idempotency_key": "null" }), "amount_sat"),
+        (json!({ "address": to, "amount_sat": 0 }), "amount_sat"),
+        (json!({ "address": format!("bitcoin:{to}?amount=0") }), "amount_sat"),
+        (json!({ "address": to, "amount_sat": 5000, "send_all": true }), "send_all"),
+    ] {
+        let (_, refusal) = rest.call(SEND, request.clone()).await?;
+        assert_eq!([&refusal["reason"], &refusal["field"]], ["INVALID_FIELD", field], "{request}: {refusal}");
+    }
+    let direct = v1::SendCoinsRequest { address: to, ..Default::default() };
+    let refusal = scene.leader().await?.1.send_coins(direct).await.unwrap_err();
+    assert!(refusal.message().starts_with("amount_sat: is missing"), "{refusal}");
+    assert_eq!(cause(&look_up(rest, "null").await?), ["NOT_FOUND", ""]);
+    assert_eq!(scene.balance().await?.onchain_spendable_sat, 1_000_000);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_after_a_restore_the_lookup_denies_only_what_a_repeat_has_found_unpaid() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await?;
+    scene.fund_all(1, Amount::from_sat(1_000_000)).await?;
+    scene.stop_replicas()?;
+    let old = scene.postgres().back_up().await?;
+    scene.start_replicas().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "spend", &[])?;
+    let request = |key: &str, sat: u64| json!({ "address": payee(1), "amount_sat": sat, "idempotency_key": key });
+    let sent = rest.ok(SEND, request("lost", 30_000)).await?;
+    scene.confirm(&[text(&sent["txid"]).parse()?]).await?;
+
+    scene.stop_replicas()?;
+    scene.postgres().restore(&old).await?;
+    scene.start_replicas().await?;
+    for command in [&["database", "accept-loss", "--yes"][..], &["database", "decide", "--rest", "--failed"], &["info"]]
+    {
+        assert_eq!(cause(&look_up(&rest, "lost").await?), ["INTERNAL", "database-behind"], "before {command:?}");
+        scene.ok(command);
+    }
+    scene.mine(1).await?;
+    assert_eq!(rest.ok(SEND, request("lost", 30_000)).await?["txid"], sent["txid"]);
+    assert_eq!(look_up(&rest, "lost").await?["txid"], sent["txid"]);
+    let (_, as_payment) = rest.call("GET /holdfast/v1/payment?idempotency_key=lost", Value::Null).await?;
+    assert_eq!(cause(&as_payment), ["INTERNAL", "key-in-use"]);
+    assert_eq!(rest.call(SEND, request("too much", 5_000_000)).await?.1["reason"], "INVALID_FIELD");
+    assert_eq!(cause(&look_up(&rest, "too much").await?), ["NOT_FOUND", ""]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p2_a_repeated_invoice_is_in_doubt_and_each_attempt_has_its_key() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(2, Amount::from_sat(5_000_000)).await?;
+    scene.open_channel_from(alice, 2_000_000).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "spend", &[])?;
+    let other = Rest::with_role(&gateway, "spend", &["--scope", "other"])?;
+    let invoice = alice.invoice(4_000_000, "fails until we have a balance").await?;
+    let hash = super::tracking::hash(&invoice).to_string();
+    let request = |key: &str| json!({ "invoice": invoice, "idempotency_key": key, "retry_for": "1s" });
+    assert_eq!(rest.ok(PAY, request("first")).await?["status"], "PAYMENT_STATUS_FAILED");
+    scene.receive(alice, 500_000_000).await?;
+    scene.in_flight(0).await?;
+    assert_eq!(rest.ok(PAY, request("second")).await?["status"], "PAYMENT_STATUS_SUCCEEDED");
+
+    let mut events =
+        rest.open("GET /holdfast/v1/events?from_oldest=true&topics=EVENT_TOPIC_PAYMENT", Value::Null).await?;
+    let mut outcomes = Vec::new();
+    while outcomes.len() < 2 {
+        let payment = events.data().await?["event"]["payment"].take();
+        if payment["direction"] == "PAYMENT_DIRECTION_OUTBOUND" && payment["status"] != "PAYMENT_STATUS_PENDING" {
+            outcomes.push(["idempotency_key", "status", "payment_hash"].map(|name| text(&payment[name]).to_owned()));
+        }
+    }
+    assert_eq!(outcomes, [["first", "PAYMENT_STATUS_FAILED", ""], ["second", "PAYMENT_STATUS_SUCCEEDED", &hash]]);
+
+    for (rest, is_named) in [(&rest, true), (&other, false)] {
+        let (_, keyless) = rest.call(PAY, request("")).await?;
+        assert_eq!((cause(&keyless), text(&keyless["message"]).contains(&hash)), (["INTERNAL", "no-key"], is_named));
+    }
+    assert_eq!(cause(&rest.call(PAY, request("third")).await?.1), ["ALREADY_EXISTS", ""]);
+    assert_eq!(cause(&look_up(&rest, "second").await?), ["INTERNAL", "key-in-use"]);
+    let fresh = alice.invoice(4_000_000, "as a Lightning address would make it").await?;
+    for (key, exit) in [("first", 65), ("second", 75)] {
+        assert_eq!(scene.cli(&["pay", &fresh, "--idempotency-key", key]).status.code(), Some(exit), "{key}");
+    }
+    let again: Value = serde_json::from_str(&scene.fails(&["pay", &invoice]))?;
+    let facts = ["exit_code", "payment_id", "status"].map(|name| again["error"][name].clone());
+    assert_eq!(facts, [json!(3), json!(hash), json!("succeeded")]);
+    Ok(())
+}
+
+fn payee(number: u8) -> String {
+    Address::p2wsh(Script::from_bytes(&[number]), Network::Regtest).to_string()
+}
+
+async fn look_up(rest: &Rest, key: &str) -> Result<Value> {
+    Ok(rest.call(&format!("GET /holdfast/v1/wallet/withdrawal?idempotency_key={key}"), Value::Null).await?.1)
+}
+
+/// The reason and the rule of an error.
+fn cause(error: &Value) -> [&str; 2] {
+    [text(&error["reason"]), error["rule"].as_str().unwrap_or_default()]
+}
+
+/// Returns the subject of the next event, which must be this step of the shop's withdrawal.
+async fn step(events: &mut Lines, kind: &str) -> Result<Value> {
+    loop {
+        let mut event = events.data().await?["event"].take();
+        if event.is_object() {
+            assert_eq!(event["kind"], format!("EVENT_KIND_WITHDRAWAL_{kind}"), "{event}");
+            assert_eq!(event["withdrawal"]["idempotency_key"], "scope:shop:transaction:own");
+            return Ok(event["withdrawal"].take());
+        }
+    }
+}
