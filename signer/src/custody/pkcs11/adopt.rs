@@ -33,7 +33,7 @@ pub fn adopt(
 ) -> Result<bool, CallError> {
     let module = Module::of(&config.module);
     let entered = module.enter(deadline)?.exclusive(deadline)?;
-    let (slot, _) = find_token(&entered.library, &config.token)?;
+    let (slot, _) = find_token(&entered, &config.token)?;
     let session = entered.library.open_rw_session(slot)?;
     Pin::new(config.pin_file.clone()).log_in(&entered.library, slot, &session)?;
 

@@ -19,6 +19,7 @@ use cryptoki::{
 use super::{
     TokenUri,
     error::{CallError, name},
+    module::Entered,
 };
 use crate::{
     harden::stop::{self, Delay},
@@ -27,7 +28,8 @@ use crate::{
 };
 
 /// Finds the one slot whose token has this address.
-pub fn find_token(library: &Pkcs11, uri: &TokenUri) -> Result<(Slot, TokenInfo), CallError> {
+pub fn find_token(entered: &Entered<'_>, uri: &TokenUri) -> Result<(Slot, TokenInfo), CallError> {
+    let library = &entered.library;
     // Skip a slot that does not describe its token: it may belong to another program.
     let told = |slot| library.get_token_info(slot).ok().map(|info| (slot, info));
     let mut tokens: Vec<_> = library.get_slots_with_token()?.into_iter().filter_map(told).collect();
@@ -38,10 +40,13 @@ pub fn find_token(library: &Pkcs11, uri: &TokenUri) -> Result<(Slot, TokenInfo),
             Err(CallError::refused(format!("{} tokens have the address {uri}: add serial= to it", others + 1)))
         }
         (None, _) if library.get_library_info().is_ok_and(|info| info.manufacturer_id() == "SoftHSM") => {
-            Err(CallError::away(format!(
-                "no token has the address {uri}; check SOFTHSM2_CONF. If a kill or a power cut has damaged the token, \
-                 restore its folder from your copy"
-            )))
+            Err(CallError::away(match entered.denied_file() {
+                Some(denied) => format!("cannot open the token {uri}; {denied}"),
+                None => format!(
+                    "no token has the address {uri}; check SOFTHSM2_CONF. If a kill or a power cut has damaged the \
+                     token, restore its folder from your copy"
+                ),
+            }))
         }
         (None, _) => Err(CallError::away(format!("no token has the address {uri}"))),
     }

@@ -1,6 +1,7 @@
 //! Keys in a PKCS#11 token. The token creates the node key, which never leaves it, and encrypts the seed.
 //!
-//! - [`confinement`]: the files that it needs; [`login`]: finding the token and logging in;
+//! - [`confinement`]: the files that it needs; [`rights`]: those that it may not use; [`login`]: finding the token and
+//!   logging in;
 //! - [`module`]: the library; [`worker`]: the threads that own the sessions and reconnect; [`queue`]: the calls that
 //!   wait for them; [`lock`]: taking turns with other processes;
 //! - [`probe`]: the token's capabilities; [`objects`]: its keys; [`provision`]: creating them;
@@ -22,6 +23,7 @@ mod point;
 mod probe;
 mod provision;
 mod queue;
+mod rights;
 mod seal;
 pub(super) mod throwaway;
 mod worker;
@@ -147,7 +149,7 @@ impl Pkcs11Backend {
         let workers = Workers::start(access, config.timeout)?;
         let uri = config.token.clone();
         let limit = workers.call(move |_, entered| {
-            let (slot, token) = find_token(&entered.library, &uri)?;
+            let (slot, token) = find_token(entered, &uri)?;
             Probe::of(entered, slot)?.can_use(&ids)?;
             // p11-kit's server answers one call at a time. If it dies during several, its client can hang for ever.
             Ok(if entered.is_p11_kit() { Limit::Max(1) } else { token.max_session_count() })

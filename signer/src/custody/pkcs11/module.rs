@@ -16,7 +16,7 @@ use cryptoki::{
     error::{Error, RvError},
 };
 
-use super::{error::CallError, lock::TokenLock};
+use super::{error::CallError, lock::TokenLock, rights};
 
 /// Restarts are at least this far apart: each costs every session of the process.
 const BETWEEN_RESTARTS: Duration = Duration::from_millis(300);
@@ -136,6 +136,9 @@ impl Module {
 
     /// SoftHSM does not start without the folder of its tokens, and only reports a general error.
     fn not_started(&self, error: Error) -> CallError {
+        if let Some(denied) = rights::denied_file(&self.path) {
+            return CallError::away(format!("{} does not start; {denied}", self.path.display()));
+        }
         match error {
             Error::Pkcs11(RvError::GeneralError, _) => CallError::away(format!(
                 "{} does not start (C_Initialize: CKR_GENERAL_ERROR); with SoftHSM, check that the folder \
@@ -161,6 +164,11 @@ impl Entered<'_> {
     /// Lets our other processes use the token again, so that a call that hangs after the login does not keep them out.
     pub fn admit_others(&mut self) {
         self.token_lock = None;
+    }
+
+    /// Explains why SoftHSM may hide a token or a key, if it has a file that this process may not use.
+    pub fn denied_file(&self) -> Option<String> {
+        rights::denied_file(&self.module.path)
     }
 
     /// Whether the library is p11-kit's client. It reports the name of the library behind its server as its own.

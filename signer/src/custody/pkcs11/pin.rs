@@ -16,7 +16,7 @@ use crate::{error::CustodyError, memory::on_clean_stack, private_file};
 pub fn change(config: &Pkcs11Custody, new: &Path, deadline: Instant) -> Result<(), CallError> {
     let module = Module::of(&config.module);
     let entered = module.enter(deadline)?.exclusive(deadline)?;
-    let (slot, _) = find_token(&entered.library, &config.token)?;
+    let (slot, _) = find_token(&entered, &config.token)?;
     let session = entered.library.open_rw_session(slot)?;
     let old = Pin::new(config.pin_file.clone());
     match old.log_in(&entered.library, slot, &session) {
@@ -49,7 +49,7 @@ pub fn change(config: &Pkcs11Custody, new: &Path, deadline: Instant) -> Result<(
 
 fn log_in(module: &Module, config: &Pkcs11Custody, pin_file: &Path, deadline: Instant) -> Result<(), CallError> {
     let entered = module.enter(deadline)?.exclusive(deadline)?;
-    let (slot, _) = find_token(&entered.library, &config.token)?;
+    let (slot, _) = find_token(&entered, &config.token)?;
     let session = entered.library.open_rw_session(slot)?;
     Pin::new(pin_file.to_owned()).log_in(&entered.library, slot, &session)
 }

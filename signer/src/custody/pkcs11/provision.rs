@@ -49,7 +49,7 @@ pub fn provision(
     sealed::refuse_existing(path)?;
     let module = Module::of(&config.module);
     let entered = module.enter(deadline)?.exclusive(deadline)?;
-    let (slot, token) = find_token(&entered.library, &config.token)?;
+    let (slot, token) = find_token(&entered, &config.token)?;
     let kind = Probe::of(&entered, slot)?.can_make(matches!(node_key, NodeKey::InToken))?;
     let session = entered.library.open_rw_session(slot)?;
     Pin::new(config.pin_file.clone()).log_in(&entered.library, slot, &session)?;

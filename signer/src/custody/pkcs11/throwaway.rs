@@ -47,7 +47,7 @@ fn in_session<T: Send + 'static>(
     on_own_thread(INIT_TIMEOUT, move |deadline| {
         let module = Module::of(&config.module);
         let entered = module.enter(deadline)?.exclusive(deadline)?;
-        let (slot, token) = find_token(&entered.library, &config.token)?;
+        let (slot, token) = find_token(&entered, &config.token)?;
         let session = entered.library.open_rw_session(slot)?;
         Pin::new(config.pin_file).log_in(&entered.library, slot, &session)?;
         work(&session, &token)

@@ -394,14 +394,19 @@ impl Connection {
     }
 
     fn open(access: &Access, entered: &Entered<'_>) -> Result<Self, CallError> {
-        let (slot, _) = find_token(&entered.library, &access.uri)?;
+        let (slot, _) = find_token(entered, &access.uri)?;
         // CloudHSM has no read-only sessions, and says so only with a general error.
         let session = (entered.library.open_ro_session_no_drop(slot))
             .or_else(|_| entered.library.open_rw_session_no_drop(slot))?;
-        let keys = access
-            .pin
-            .log_in(&entered.library, slot, &session)
-            .and_then(|()| Keys::find(&session, &access.label, &access.ids, &access.node_id));
+        let keys = access.pin.log_in(&entered.library, slot, &session).and_then(|()| {
+            Keys::find(&session, &access.label, &access.ids, &access.node_id).map_err(|failure| {
+                let is_missing = matches!(failure.error, CustodyError::Unavailable(_));
+                match is_missing.then(|| entered.denied_file()).flatten() {
+                    Some(denied) => CallError::away(format!("{}; {denied}", failure.what())),
+                    None => failure,
+                }
+            })
+        });
         match keys {
             Ok(keys) => Ok(Self {
                 session,
