@@ -1,7 +1,7 @@
 //! The server's side: a stream of connections with authenticated clients.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     io,
     net::IpAddr,
     pin::Pin,
@@ -17,7 +17,7 @@ use holdfast_ops::{
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, mpsc},
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc},
     task::{AbortHandle, JoinSet},
     time,
 };
@@ -36,10 +36,18 @@ use crate::{error::Error, identity::Identity};
 /// tokio runtime.
 ///
 /// Handshakes run concurrently, each with a deadline. The log reports at most once a minute how many have failed, and
-/// why the last one did. The stream never yields an error and never ends.
+/// why the last one did. One identity may have 1,024 connections. The stream never yields an error and never ends.
 pub fn incoming(listener: TcpListener, credentials: Credentials) -> impl Stream<Item = io::Result<TlsIncoming>> + Send {
+    incoming_within(listener, credentials, CONNECTIONS_PER_IDENTITY)
+}
+
+pub(super) fn incoming_within(
+    listener: TcpListener,
+    credentials: Credentials,
+    per_identity: usize,
+) -> impl Stream<Item = io::Result<TlsIncoming>> + Send {
     let (ready, stream) = mpsc::channel(16);
-    tokio::spawn(accept(listener, credentials, ready));
+    tokio::spawn(accept(listener, credentials, Arc::new(Quotas { per_identity, left: Mutex::default() }), ready));
     ReceiverStream::new(stream)
 }
 
@@ -65,6 +73,7 @@ pub fn peer_identity<T>(request: &tonic::Request<T>) -> Result<Identity, Error> 
 pub struct TlsIncoming {
     stream: TlsStream<TcpStream>,
     peer: PeerIdentity,
+    _quota: OwnedSemaphorePermit,
     _place: Option<OwnedSemaphorePermit>,
 }
 
@@ -88,6 +97,25 @@ const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// others out.
 const HANDSHAKES_AT_ONCE: usize = 256;
 
+/// Otherwise a program that never closes its connections would use up the server's file descriptors.
+const CONNECTIONS_PER_IDENTITY: usize = 1024;
+
+/// How many more connections each identity may open. Only our authority makes identities, so strangers cannot fill it.
+struct Quotas {
+    per_identity: usize,
+    left: Mutex<HashMap<Identity, Arc<Semaphore>>>,
+}
+
+impl Quotas {
+    fn take(&self, identity: &Identity) -> Result<OwnedSemaphorePermit, String> {
+        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let quota = left.entry(identity.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.per_identity)));
+        let full =
+            |_| format!("{identity} has {} connections open: its program must reuse or close them", self.per_identity);
+        quota.clone().try_acquire_owned().map_err(full)
+    }
+}
+
 /// The handshakes in progress, oldest first, with the clients' addresses.
 #[derive(Default)]
 struct Pending(VecDeque<(IpAddr, AbortHandle)>);
@@ -107,7 +135,12 @@ impl Pending {
     }
 }
 
-async fn accept(listener: TcpListener, credentials: Credentials, ready: mpsc::Sender<io::Result<TlsIncoming>>) {
+async fn accept(
+    listener: TcpListener,
+    credentials: Credentials,
+    quotas: Arc<Quotas>,
+    ready: mpsc::Sender<io::Result<TlsIncoming>>,
+) {
     let mut handshakes = JoinSet::new();
     let mut pending = Pending::default();
     let (refusals, outage) = (Arc::new(Mutex::new(Tally::default())), Outage::default());
@@ -122,8 +155,9 @@ async fn accept(listener: TcpListener, credentials: Credentials, ready: mpsc::Se
                     }
                     let (acceptor, ready) = (TlsAcceptor::from(credentials.server_config()), ready.clone());
                     let refusals = refusals.clone();
+                    let quotas = quotas.clone();
                     let handshake = handshakes.spawn(async move {
-                        let why = match time::timeout(HANDSHAKE_DEADLINE, shake_hands(tcp, acceptor)).await {
+                        let why = match time::timeout(HANDSHAKE_DEADLINE, shake_hands(tcp, acceptor, &quotas)).await {
                             // If the server is shutting down, this drops the connection.
                             Ok(Ok(connection)) => return drop(ready.send(Ok(connection)).await),
                             Ok(Err(why)) => why,
@@ -150,12 +184,12 @@ async fn accept(listener: TcpListener, credentials: Credentials, ready: mpsc::Se
     }
 }
 
-async fn shake_hands(tcp: TcpStream, acceptor: TlsAcceptor) -> Result<TlsIncoming, String> {
+async fn shake_hands(tcp: TcpStream, acceptor: TlsAcceptor, quotas: &Quotas) -> Result<TlsIncoming, String> {
     tcp.set_nodelay(true).map_err(|e| e.to_string())?;
     let stream = acceptor.accept(tcp).await.map_err(|e| explain(&e).to_string())?;
     let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).ok_or("no client certificate")?;
     let peer = PeerIdentity(verify::identity_of(leaf).map_err(|e| e.to_string())?);
-    Ok(TlsIncoming { stream, peer, _place: None })
+    Ok(TlsIncoming { stream, _quota: quotas.take(&peer.0)?, peer, _place: None })
 }
 
 impl AsyncRead for TlsIncoming {

@@ -220,6 +220,21 @@ async fn silent_and_noisy_strangers_hold_up_nobody() {
 }
 
 #[tokio::test]
+async fn a_client_that_never_closes_its_connections_holds_up_only_itself() {
+    let ca = Ca::new("d");
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let endpoint = listener.local_addr().unwrap().to_string();
+    let connections = serve::incoming_within(listener, ca.leaf(&["spiffe://d/signer/s"]), 2);
+    tokio::spawn(server().add_service(SignerServer::new(EchoService)).serve_with_incoming(connections));
+    let mut kept = Vec::new();
+    for (name, is_served) in [("leaky", true), ("leaky", true), ("leaky", false), ("other", true)] {
+        let channel = connect_lazy(&endpoint, &ca.leaf(&[&format!("spiffe://d/operator/{name}")]), Role::Signer);
+        assert_eq!(caller_as_seen(channel.clone()).await.is_ok(), is_served, "connection {}", kept.len());
+        kept.push(channel);
+    }
+}
+
+#[tokio::test]
 async fn a_server_that_never_answers_is_given_up() {
     let ca = Ca::new("d");
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
