@@ -3,6 +3,7 @@
 
 use std::{
     collections::HashMap,
+    hash::Hash,
     net::{IpAddr, Ipv6Addr},
     time::{Duration, Instant},
 };
@@ -17,8 +18,8 @@ pub fn origin(address: IpAddr) -> IpAddr {
 }
 
 /// Chooses the connection to close: the oldest one of the origin with the most connections. `held` is oldest first.
-pub fn costliest<T>(mut held: impl Iterator<Item = (T, IpAddr)> + Clone) -> Option<T> {
-    let mut places = HashMap::<IpAddr, usize>::new();
+pub fn costliest<T, O: Eq + Hash>(mut held: impl Iterator<Item = (T, O)> + Clone) -> Option<T> {
+    let mut places = HashMap::<O, usize>::new();
     held.clone().for_each(|(_, origin)| *places.entry(origin).or_default() += 1);
     let most = places.values().copied().max()?;
     held.find(|(_, origin)| places.get(origin) == Some(&most)).map(|(id, _)| id)
