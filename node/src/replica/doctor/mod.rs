@@ -12,6 +12,7 @@ mod guard;
 mod history;
 mod leader;
 pub(super) mod leaderless;
+mod liquidity;
 mod loss;
 mod pace;
 mod postgres;
@@ -142,7 +143,9 @@ impl Replica {
         });
         let recheck = OptionFuture::from(self.node().is_none().then(|| timeout(PATIENCE, self.rechecks.ask())));
         let damage = OptionFuture::from(self.node().map(|_| self.history_check.findings(config)));
-        let (_, servers, signers, leading, audits, export, clients, trends, histories, damage) = tokio::join!(
+        let received = self.node().map(|_| timeout(PATIENCE, self.reader.received_lately_msat(liquidity::LATELY)));
+        let received = OptionFuture::from(received);
+        let (_, servers, signers, leading, audits, export, clients, trends, histories, damage, received) = tokio::join!(
             recheck,
             join_all(servers),
             join_all(signers),
@@ -152,7 +155,8 @@ impl Replica {
             timeout(PATIENCE, self.examine_clients()),
             timeout(PATIENCE, self.reader.records(LightningNode::TRENDS)),
             timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES, growth::MANY_HTLCS)),
-            damage
+            damage,
+            received
         );
         let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
         let mut attempts = Attempt::of_signers(&signers);
@@ -171,6 +175,9 @@ impl Replica {
         findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
         let balance = leading.as_ref().and_then(|facts| facts.balance.as_ref());
         findings.extend(balance.into_iter().flat_map(|balance| loss::judge(&signers, balance)));
+        if let (Some(balance), Some(Ok(Ok(received_msat)))) = (balance, received) {
+            findings.extend(liquidity::judge(balance, received_msat));
+        }
         findings.extend(bitcoinds::judge(&self.bitcoind.status(), tip_age, self.config.network));
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));
         findings.extend(attempts.iter().filter_map(|attempt| attempt.judge(now)));

@@ -1,5 +1,7 @@
 //! Queries for payments and their parts, idempotency keys, and offers.
 
+use std::time::Duration;
+
 use holdfast_model::{
     Direction, ExpiredInvoices, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentOrder,
     PaymentRow, PaymentStatus, ReadError, to_bigint,
@@ -47,6 +49,16 @@ impl PgReader {
             return self.rows(&sql, &[&since, &until, &label, &limit], payment).await;
         }
         self.list(&sql, &[&since, &until, &label, &limit], payment).await
+    }
+
+    /// How much the node has received within this time. Only its newest thousand inbound payments count, which bounds the work.
+    pub async fn received_lately_msat(&self, within: Duration) -> Result<u64, ReadError> {
+        let sql = "SELECT COALESCE(sum(amount_msat), 0)::bigint FROM (
+                SELECT amount_msat, updated_at FROM holdfast.payments WHERE settle_sequence IS NOT NULL
+                ORDER BY settle_sequence DESC LIMIT 1000) AS newest
+            WHERE updated_at > now() - make_interval(secs => $1)";
+        let sums = self.rows(sql, &[&within.as_secs_f64()], |row| Ok(row.try_get(0)?)).await?;
+        Ok(sums.first().copied().map_or(0, from_bigint))
     }
 
     /// The payment with this id; if the node paid itself, the outbound one.

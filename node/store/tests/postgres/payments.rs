@@ -1,5 +1,7 @@
 //! Parts of payments, idempotency keys, offers, and payments without a hash.
 
+use std::time::Duration;
+
 use holdfast_model::{
     Batch, CommitError, Direction, Effect, KeyRow, PartHop, PaymentChange, PaymentFilter, PaymentKind, PaymentPart,
     PaymentRow, PaymentStatus, ReadError, Store,
@@ -39,6 +41,25 @@ async fn a_batch_that_uses_an_idempotency_key_twice_is_refused() {
     assert_eq!(reader.payment_in([2; 32], Direction::Outbound).await.unwrap(), None);
     assert!(!store.load().await.unwrap().kv.contains_key(&kv_key("x")), "nothing of such a batch is there");
     assert_eq!(reader.payment_key("a").await.unwrap(), Some(row));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_inbound_payments_that_have_succeeded_lately_count_as_received() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let reader = PgReader::new(server.config());
+    let all = [
+        (1, Direction::Inbound, PaymentStatus::Succeeded),
+        (2, Direction::Inbound, PaymentStatus::Succeeded),
+        (4, Direction::Inbound, PaymentStatus::Pending),
+        (8, Direction::Outbound, PaymentStatus::Succeeded),
+    ];
+    let effect = |(id, direction, status): (u8, _, _)| {
+        Effect::Payment(PaymentChange { amount_msat: Some(id.into()), ..payment(id, direction, status) })
+    };
+    store.commit(&batch(all.map(effect).into())).await.unwrap();
+    assert_eq!(reader.received_lately_msat(Duration::from_secs(3600)).await.unwrap(), 3);
+    assert_eq!(reader.received_lately_msat(Duration::ZERO).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
