@@ -1,5 +1,7 @@
 //! `holdfast-gateway token`.
 
+mod btcpay;
+
 use std::{
     io::{self, Write},
     time::Duration,
@@ -166,15 +168,14 @@ impl New {
         };
         let address = self.address.as_ref().map_or(own, ToString::to_string);
         let file = std::path::absolute(&api.certificate).unwrap_or_else(|_| api.certificate.clone());
+        let chain = certificate::chain(&file).map_err(wrong_config)?;
         // BTCPay Server compares its pin with the last certificate of the chain.
-        let trusted = certificate::chain(&file)
-            .map_err(wrong_config)?
-            .pop()
-            .ok_or((Exit::Config, "no certificate".to_owned()))?;
+        let trusted = chain.last().ok_or((Exit::Config, "no certificate".to_owned()))?;
         let (file, bytes) = (file.display().to_string(), Zeroizing::new(hex::decode(token).unwrap_or_default()));
         let text = match client {
             Client::Btcpay => {
-                let pin = sha256::Hash::hash(&trusted);
+                let _ = write!(io::stderr(), "{}", btcpay::advice(&address, &file, &chain));
+                let pin = sha256::Hash::hash(trusted);
                 format!("type=lnd-rest;server=https://{address}/;macaroon={token};certthumbprint={pin}")
             }
             Client::Lnbits => format!(
