@@ -272,8 +272,22 @@ impl Bitcoind {
 
     /// One result from each synced bitcoind that answers within about two seconds, and at least one.
     pub(crate) async fn ask_all(&self, method: Method, params: &[Value]) -> io::Result<Vec<Value>> {
-        let late = || io::Error::new(io::ErrorKind::TimedOut, format!("no bitcoind answered {method} in time"));
-        timeout(FIRST_ANSWER, self.ask_synced(method, params, |_| false)).await.map_err(|_| late())?
+        in_time(method, self.ask_synced(method, params, |_| false)).await
+    }
+
+    /// Like [`Self::ask_all`], for the estimates that come from recent blocks. By default, newer versions of Bitcoin Core
+    /// answer with less if their mempool is cheap just now, which is no basis for a claim with a deadline.
+    pub(crate) async fn estimates(&self, blocks: u16, mode: &str) -> io::Result<Vec<Value>> {
+        const METHOD: Method = Method::EstimateSmartFee;
+        let params = &[json!(blocks), json!(mode), json!({ "fee_rate_estimator": "block_policy" })];
+        let ask = move |rpc: Rpc| async move {
+            match rpc.call(METHOD, params).await {
+                // Older versions have no other estimator, and take no options.
+                Err(Failure::Refused { .. }) => rpc.call(METHOD, &params[..2]).await,
+                answer => answer,
+            }
+        };
+        in_time(METHOD, async { self.fleet.each(self.fleet.synced().await?, ask).await }).await
     }
 
     async fn ask_synced(
@@ -335,6 +349,11 @@ impl UtxoSource for Bitcoind {
             Ok(!self.fleet.each(members, ask).await.map_err(BlockSourceError::transient)?.contains(&false))
         })
     }
+}
+
+async fn in_time<T>(method: Method, answers: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no bitcoind answered {method} in time"));
+    timeout(FIRST_ANSWER, answers).await.map_err(late)?
 }
 
 /// The parameters of `gettxout`, without the mempool.

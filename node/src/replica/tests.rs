@@ -11,6 +11,7 @@ use std::{
 
 use bitcoin::{Network, constants::genesis_block};
 use holdfast_api::Roles;
+use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::{COMMENTED_DEFAULT, NodeConfig};
 use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
 use holdfast_lightning::Warm;
@@ -60,6 +61,33 @@ async fn p7_a_replica_without_fee_estimates_does_not_want_the_lock() {
     assert!(timeout(Duration::from_secs(1), replica.until_chain_is_usable()).await.is_err());
     has_fees.store(true, Ordering::Relaxed);
     timeout(patience, replica.until_chain_is_usable()).await.unwrap();
+}
+
+/// By default, a newer Bitcoin Core answers with the lower of two estimates. An older one refuses the option against that.
+#[tokio::test(flavor = "multi_thread")]
+async fn fee_rates_come_from_blocks_with_newer_and_older_bitcoinds() {
+    let (server, folder) = (Server::quick().await, tempfile::tempdir().unwrap());
+    std::fs::write(folder.path().join(".cookie"), "user:password").unwrap();
+    let mut config = config(&server, folder.path());
+    for takes_options in [true, false] {
+        let bitcoind = FakeBitcoind::start().await.unwrap();
+        let genesis = genesis_block(Network::Bitcoin);
+        let estimate = |rate: f64| Some(Answer::Result(json!({ "feerate": rate })));
+        bitcoind.answer(move |method, params| match (method, params[2]["fee_rate_estimator"].as_str()) {
+            ("getmempoolinfo", _) => Some(Answer::Result(json!({ "mempoolminfee": 0.00001 }))),
+            ("estimatesmartfee", Some(_)) if !takes_options => Some(Answer::Error(-1, "estimatesmartfee conf_target")),
+            ("estimatesmartfee", Some("block_policy")) => estimate(0.0002),
+            ("estimatesmartfee", _) => estimate(if takes_options { 0.00002 } else { 0.0002 }),
+            _ => Blocks { network: Network::Bitcoin, best: &[genesis.block_hash()], find: &|_| Some(&genesis) }
+                .answer(method, params),
+        });
+        config.bitcoind[0].url = bitcoind.address.to_string().parse().unwrap();
+        let client = Bitcoind::start(Network::Bitcoin, &config.bitcoind, &tokio::runtime::Handle::current()).unwrap();
+        timeout(Duration::from_secs(30), async { while client.ready().await.is_err() {} }).await.unwrap();
+        let fees = FeeEstimates::new(Network::Bitcoin);
+        fees.refresh(&client).await.unwrap();
+        assert_eq!(fees.usual(), 5000, "takes options: {takes_options}");
+    }
 }
 
 /// A restore, or the promotion of a server that lags, can take the stored roles away from under a running replica.

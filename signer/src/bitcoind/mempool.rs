@@ -35,8 +35,15 @@ const ENTRY: Method = Method::GetMempoolEntry;
 impl Bitcoind {
     /// The fee rate for confirmation within about an hour; `None` if bitcoind has no estimate.
     pub fn feerate(&self) -> Result<Option<FeeRate>, Error> {
+        const METHOD: Method = Method::EstimateSmartFee;
+        // By default, newer versions of Bitcoin Core answer with less if their mempool is cheap just now.
+        let from_blocks = json!([6, "CONSERVATIVE", { "fee_rate_estimator": "block_policy" }]);
+        let mut estimate = self.ask(METHOD, from_blocks, PATIENCE)?;
+        if estimate.is_err() {
+            // Older versions have no other estimator, and take no options.
+            estimate = self.ask(METHOD, json!([6, "CONSERVATIVE"]), PATIENCE)?;
+        }
         // A bitcoind with `blocksonly` answers with an error.
-        let estimate = self.ask(Method::EstimateSmartFee, json!([6, "CONSERVATIVE"]), PATIENCE)?;
         Ok(estimate.ok().and_then(|estimate| feerate(&estimate["feerate"])))
     }
 

@@ -30,7 +30,8 @@ fn client(url: &str, network: Network, ca: Option<String>) -> (Bitcoind, TempDir
 fn answer(mut stream: impl Read + Write, status: &str, body: &str) -> std::io::Result<String> {
     let mut request = vec![];
     // The request ends with its JSON.
-    while !request.ends_with(b"}") {
+    let count = |request: &[u8], brace| request.iter().filter(|byte| **byte == brace).count();
+    while !request.ends_with(b"}") || count(&request, b'{') > count(&request, b'}') {
         let mut byte = [0];
         stream.read_exact(&mut byte)?;
         request.extend(byte);
@@ -62,6 +63,25 @@ fn a_call_logs_in_and_returns_the_result() {
     assert_eq!(tip.map(|tip| (tip.height, tip.oldest)), Ok((812, 500)));
     let login = BASE64_STANDARD.encode("__cookie__:secret");
     assert!(request.contains(&format!("authorization: Basic {login}\r\n")), "{request}");
+}
+
+#[test]
+fn the_estimate_comes_from_blocks_also_with_a_bitcoind_that_takes_no_options() {
+    const ESTIMATE: &str = r#"{"result":{"feerate":0.0002},"error":null}"#;
+    const USAGE: &str = r#"{"result":null,"error":{"code":-1,"message":"estimatesmartfee conf_target"}}"#;
+    let expected = Ok(bitcoin::FeeRate::from_sat_per_vb(20));
+    let (rate, request) = ask("200 OK", ESTIMATE.into(), Bitcoind::feerate);
+    assert_eq!(rate, expected);
+    assert!(request.contains(r#""fee_rate_estimator":"block_policy""#), "{request}");
+
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let (older, _folder) = client(&listener.local_addr().unwrap().to_string(), Network::Bitcoin, None);
+    let server = thread::spawn(move || {
+        answer(listener.accept().unwrap().0, "500 Internal Server Error\r\nConnection: close", USAGE).unwrap();
+        answer(listener.accept().unwrap().0, "200 OK", ESTIMATE).unwrap()
+    });
+    assert_eq!(older.feerate(), expected);
+    assert!(!server.join().unwrap().contains("fee_rate_estimator"));
 }
 
 #[test]

@@ -30,7 +30,7 @@ impl FeeReports {
     /// With `may_guess`, recent blocks stand in for estimates that all bitcoinds refuse.
     pub(super) async fn ask(bitcoind: &Bitcoind, may_guess: bool) -> io::Result<Self> {
         let estimates = async |blocks: u16, mode: &str| {
-            let answers = bitcoind.ask_all(Method::EstimateSmartFee, &[json!(blocks), json!(mode)]).await;
+            let answers = bitcoind.estimates(blocks, mode).await;
             match answers {
                 // A slow moment must not move the rates.
                 Err(error) if !may_guess || error.kind() == io::ErrorKind::TimedOut => Err(error),
