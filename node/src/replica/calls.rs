@@ -40,7 +40,12 @@ impl ApiCalls {
 impl LeaderCalls for ApiCalls {
     async fn new_address(&self, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
         let scope = Scope::of_key(&request.idempotency_key);
-        let address = self.recorded(Suspect::request(&request), self.0.onchain.new_address(request)).await?;
+        let suspect = Suspect::request(&request);
+        let new_address = async {
+            self.0.restore().must_know_addresses()?;
+            self.0.onchain.new_address(request).await
+        };
+        let address = self.recorded(suspect, new_address).await?;
         if let Some(scope) = scope {
             self.0.gateways.assign_address(&scope, &address.address).await?;
         }
@@ -270,9 +275,9 @@ impl LeaderCalls for ApiCalls {
 
     async fn accept_database_loss(
         &self,
-        _: v1::AcceptDatabaseLossRequest,
+        request: v1::AcceptDatabaseLossRequest,
     ) -> Result<v1::AcceptDatabaseLossResponse, Error> {
-        self.0.accept_database_loss().await
+        self.0.accept_loss_and_skip(request).await
     }
 
     async fn assign_lost_deposits(

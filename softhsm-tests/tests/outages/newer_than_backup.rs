@@ -1,10 +1,18 @@
-//! Postgres is restored from a backup that lacks a force-close of ours.
+//! Postgres is restored from a backup that lacks a force-close of ours, or an offer.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use bitcoin::{Amount, Transaction};
-use holdfast_local::{Deployment, Probe, postgres::Backup};
+use holdfast_local::{Counterparty, Deployment, Probe, postgres::Backup};
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
-use holdfast_softhsm_tests::{PROMPT, Scene, ledger::Entries, onchain::output_of};
+use holdfast_softhsm_tests::{
+    PROMPT, Scene,
+    ledger::Entries,
+    onchain::output_of,
+    rest::{Rest, text},
+};
+use ldk_node::{Event, lightning::offers::offer::Offer};
+use serde_json::json;
+use tokio::task::block_in_place;
 
 use crate::money_on_chain::LONGEST_EXPIRY;
 
@@ -112,6 +120,60 @@ async fn has_recoveries(scene: &Scene, count: usize) -> Result<()> {
         Ok(Probe::when(status["channels"].as_array().map_or(0, Vec::len) == count, (), || status.to_string()))
     };
     scene.wait_for(&format!("{count} recoveries"), PROMPT, has_them).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_newer_offer_takes_no_money_until_its_scope_has_adopted_it() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(2, Amount::from_sat(2_000_000)).await?;
+    scene.open_channel_from(alice, 1_000_000).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
+    let create = async |description: &str| {
+        let request = json!({ "amount_msat": 5_000_000, "description": description });
+        anyhow::Ok(text(&shop.ok("POST /holdfast/v1/offers", request).await?["offer"]).to_owned())
+    };
+    let older = create("coffee").await?;
+    let old = back_up(&scene, 1).await?;
+    let newer = create("tea").await?;
+    // Answers when the signer knows how far the database has come.
+    scene.ok(&["address"]);
+    scene.stop_replicas()?;
+    restore(&scene, &old).await?;
+    scene.channels_usable(1).await?;
+    ensure!(!pays_offer(&scene, alice, &newer).await? && scene.payments().await?.is_empty());
+
+    let assign = |scope| scene.ok(&["database", "assign", "--scope", scope, &newer.to_uppercase(), &older]);
+    ensure!(scene.fails(&["database", "assign", "--scope", "shop", &newer, "lno1qq"]).contains("BOLT 12 offer"));
+    ensure!(assign("shop")["offer_count"] == 1 && assign("mint")["offer_count"] == 0);
+    for offer in [&newer, &older] {
+        ensure!(pays_offer(&scene, alice, offer).await?);
+        let is_seen = async || {
+            let payments = shop.get("/holdfast/v1/payments").await?.to_string();
+            Ok(Probe::when(payments.contains(offer), (), || payments))
+        };
+        scene.wait_for("the shop to see the payment", PROMPT, is_seen).await?;
+    }
+    Ok(())
+}
+
+/// Has the peer pay an offer of ours, and returns whether that has succeeded.
+pub async fn pays_offer(scene: &Scene, payer: &Counterparty, offer: &str) -> Result<bool> {
+    let offer: Offer = offer.parse().map_err(|error| anyhow!("our offer: {error:?}"))?;
+    // It fails at once if the payer knows no way to us.
+    let Ok(id) = block_in_place(|| payer.node().bolt12_payment().send(&offer, None, None, None)) else {
+        return Ok(false);
+    };
+    let has_ended = async || {
+        let is_paid = payer.events().into_iter().find_map(|event| match event {
+            Event::PaymentSuccessful { payment_id, .. } if payment_id == Some(id) => Some(true),
+            Event::PaymentFailed { payment_id, .. } if payment_id == Some(id) => Some(false),
+            _ => None,
+        });
+        Ok(Probe::some(is_paid, || "it is pending".into()))
+    };
+    scene.wait_for("the payment of our offer to end", PROMPT, has_ended).await
 }
 
 async fn back_up(scene: &Scene, channels: usize) -> Result<Backup> {

@@ -5,6 +5,7 @@ use std::{fs, path::PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use bitcoin::{Amount, OutPoint};
+use futures::future::try_join_all;
 use holdfast_local::{Deployment, Probe, postgres::Backup};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
@@ -73,6 +74,46 @@ async fn p7_after_an_outage_the_node_does_not_wait_for_an_unconfirmed_channel() 
     switch_on(&scene).await?;
     scene.leader().await?.1.create_invoice(v1::CreateInvoiceRequest::default()).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_marked_image_gives_out_no_address_that_a_customer_has() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await?;
+    let old = Image::take(&scene, "old").await?;
+    switch_on(&scene).await?;
+    let (_, client) = scene.leader().await?;
+    let mut given = Vec::new();
+    // More than the wallet skips by itself.
+    while given.len() < 1100 {
+        let ask = async |_| client.clone().new_address(v1::NewAddressRequest::default()).await;
+        given.extend(try_join_all((0..50).map(ask)).await?.into_iter().map(|answer| answer.into_inner()));
+    }
+    let newest = given.iter().max_by_key(|address| address.index).context("an address")?;
+
+    ensure!(old.restore_marked(&scene).await?["needs_newest_address"] == true);
+    scene.restart_replicas().await?;
+    ensure!(scene.fails(&["address"]).contains("--newest-address"));
+    scene.ok(&["database", "accept-loss", "--yes", "--newest-address", &newest.address]);
+    ensure!(scene.ok(&["address"])["index"] == newest.index + 1);
+    ensure!(scene.ok(&["database", "assign", "--scope", "shop", &newest.address])["address_count"] == 1);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p6_a_marked_image_recovers_our_newer_force_close() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
+    let alice = scene.alice();
+    scene.fund_all(3, Amount::from_sat(2_000_000)).await?;
+    scene.open_channel_to(alice, 1_000_000).await?;
+    let old = Image::take(&scene, "old").await?;
+    switch_on(&scene).await?;
+    scene.channels_usable(1).await?;
+    scene.pay(&alice.invoice(PAID_SAT * 1000, "after the image").await?).await?;
+    scene.in_flight(0).await?;
+    let before = scene.balance().await?;
+    scene.confirm(&[scene.publish_commitment(alice).await?.compute_txid()]).await?;
+    old.restore_marked(&scene).await?;
+    scene.mine_until_recovered(16, &before, FEES_SAT).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -199,6 +240,7 @@ impl Story {
         ensure!(scene.fails(&self.withdrawal()).contains("database-behind"));
         scene.ok(&["database", "accept-loss", "--yes"]);
         ensure!(scene.fails(&self.withdrawal()).contains("may have signed"));
+        scene.ok(&["database", "accept-loss", "--yes", "--newest-address", "none"]);
         ensure!(scene.ok(&["address"])["index"].as_u64() > self.address, "two customers have the same address");
         for funding in &self.fundings {
             scene.unconfirmed_spender("a peer's commitment", *funding).await?;
@@ -239,6 +281,16 @@ impl Image {
         fs::remove_dir_all(scene.signer().data())?;
         copy(&self.signer, scene.signer().data())?;
         scene.postgres().restore(&self.database).await.map(drop)
+    }
+
+    /// Restores the machine as the manual says, and returns the answer to the acceptance of the database's loss.
+    async fn restore_marked(&self, scene: &Scene) -> Result<serde_json::Value> {
+        self.put_back(scene).await?;
+        for step in ["mark-restored", "accept-loss"] {
+            block_in_place(|| scene.signer().run(&["guard", step, "--yes"]))?;
+        }
+        switch_on(scene).await?;
+        Ok(scene.ok(&["database", "accept-loss", "--yes"]))
     }
 }
 

@@ -22,16 +22,19 @@ pub enum Command {
         /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
+        /// After a snapshot of the whole machine: the newest deposit address in your books, or `none`
+        #[arg(long, value_name = "ADDRESS")]
+        newest_address: Option<String>,
     },
-    /// Give a scope back the addresses and deposits that are newer than the backup; this cannot be undone
+    /// Give a scope back the addresses, deposits and offers that are newer than the backup; this cannot be undone
     Assign {
         /// The scope of the program that has created them
         #[arg(long, value_name = "NAME")]
         scope: String,
-        /// Its addresses and payment hashes; those that have not lost their scope are skipped
+        /// Its addresses, payment hashes and offers (lno1...); those that have not lost their scope are skipped
         #[arg(value_name = "ADDRESS_OR_HASH", required_unless_present = "rest")]
         references: Vec<String>,
-        /// Instead of a list: all that have lost their scope, and have no new one yet
+        /// Instead of a list: all addresses and deposits that have lost their scope, and have no new one yet
         #[arg(long, conflicts_with = "references")]
         rest: bool,
     },
@@ -55,15 +58,15 @@ pub enum Command {
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
-            Self::AcceptLoss { yes } => Self::accept_loss(cluster, yes).await,
+            Self::AcceptLoss { yes, newest_address } => Self::accept_loss(cluster, yes, newest_address).await,
             Self::Assign { scope, references, rest } => {
                 let references = references.iter().map(|text| pasted(text).to_owned()).collect();
                 let request = v1::AssignLostDepositsRequest { scope, references, rest };
                 let call = async |mut c: Client| c.assign_lost_deposits(request.clone()).await;
                 let assigned = cluster.on_leader(Call::Patient(None), call).await?;
                 let text = format!(
-                    "addresses assigned: {}\nLightning deposits assigned: {}",
-                    assigned.address_count, assigned.payment_count
+                    "addresses assigned: {}\nLightning deposits assigned: {}\noffers assigned: {}",
+                    assigned.address_count, assigned.payment_count, assigned.offer_count
                 );
                 Ok(Output::ok(shown::json(&assigned), text))
             }
@@ -83,7 +86,7 @@ impl Command {
         }
     }
 
-    async fn accept_loss(cluster: &Cluster, yes: bool) -> Result<Output, Failure> {
+    async fn accept_loss(cluster: &Cluster, yes: bool, newest_address: Option<String>) -> Result<Output, Failure> {
         if !yes {
             if !confirm::has_reader(cluster) {
                 let message =
@@ -92,20 +95,29 @@ impl Command {
             }
             confirm::confirm(
                 "Continue with this database?\n\
-                 This cannot be undone. Peers are asked to close the channels that have moved on since its backup. Payments \
-                 without an order then wait for `holdfast database decide`.",
+                 This cannot be undone. Peers are asked to close the channels that have moved on since its backup. New \
+                 withdrawals, and payments without an order, then wait for `holdfast database decide`.",
             )?;
         }
-        let call = async |mut c: Client| c.accept_database_loss(v1::AcceptDatabaseLossRequest {}).await;
-        let was_behind = cluster.on_leader(Call::Patient(None), call).await?.was_behind;
-        let text = match was_behind {
+        let newest_address = newest_address.as_deref().map(pasted).unwrap_or_default().to_owned();
+        let request = v1::AcceptDatabaseLossRequest { newest_address };
+        let call = async |mut c: Client| c.accept_database_loss(request.clone()).await;
+        let accepted = cluster.on_leader(Call::Patient(None), call).await?;
+        let mut text = match accepted.was_behind {
             true => {
                 "the node takes requests again; `holdfast channel list` shows which channels close\n\
                  if your tokens have scopes, give them back their deposits with `holdfast database assign`\n\
+                 give the same command each offer that is newer than the backup, or nobody can pay it\n\
                  once your programs have repeated their open requests, run `holdfast database decide --rest --failed`"
             }
-            false => "the database is not behind the signers; nothing has changed",
-        };
-        Ok(Output::ok(json!({ "was_behind": was_behind }), text.to_owned()))
+            false if request.newest_address.is_empty() => "the database is not behind the signers; nothing has changed",
+            false => "the node gives out only addresses that follow the one in your books",
+        }
+        .to_owned();
+        if accepted.needs_newest_address {
+            text += "\nthe node gives out no address until you repeat this command with `--newest-address ADDRESS`";
+        }
+        let json = json!({ "was_behind": accepted.was_behind, "needs_newest_address": accepted.needs_newest_address });
+        Ok(Output::ok(json, text))
     }
 }

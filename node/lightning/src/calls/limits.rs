@@ -9,7 +9,7 @@ use holdfast_proto::error::Error;
 /// 21 million bitcoin.
 pub(crate) const MAX_SAT: u64 = 21_000_000 * 100_000_000;
 const MAX_MSAT: u64 = MAX_SAT * 1000;
-const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+pub(crate) const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// An amount in millisatoshi.
 pub(crate) fn msat(field: &str, amount_msat: i64) -> Result<u64, Error> {

@@ -13,12 +13,14 @@ use lightning::ln::types::ChannelId;
 use tokio::time::timeout;
 
 use super::{DATABASE_BEHIND, Doubt, Restore};
-use crate::commit::stored;
+use crate::commit::{queue::CommitLock, stored};
 
 pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdfast-signer guard accept-loss` and then \
     `holdfast database accept-loss`";
 /// Exists while a loss is undecided whose orders the signers have lost too.
 pub(super) const ORDERS_LOST: (&str, &str) = ("signer", "loss-of-orders");
+/// Exists while customers may have addresses that the wallet would give out again.
+const ADDRESSES_LOST: (&str, &str) = ("signer", "loss-of-addresses");
 /// The serial of the last old copy that an operator has accepted.
 const ACCEPTED: (&str, &str) = ("signer", "old-copies");
 /// How long a request waits for the end of the listening. Peers that are online answer sooner.
@@ -60,7 +62,25 @@ impl Restore {
 
     pub(super) fn note_orders_lost(&self) {
         self.kv.put(ORDERS_LOST.0, ORDERS_LOST.1, vec![1]);
+        self.kv.put(ADDRESSES_LOST.0, ADDRESSES_LOST.1, vec![1]);
         self.note_gap();
+    }
+
+    /// Whether the wallet gives out no address, because neither the database nor the signers know the newest one.
+    pub fn needs_newest_address(&self) -> bool {
+        self.kv.get(ADDRESSES_LOST.0, ADDRESSES_LOST.1).is_some()
+    }
+
+    /// Call it before you give out a new address.
+    pub fn must_know_addresses(&self) -> Result<(), Error> {
+        let why = "the node was restored from a snapshot, so customers may have its next addresses already: name the \
+            newest one in your books with `holdfast database accept-loss --newest-address ADDRESS`";
+        if self.needs_newest_address() { Err(Error::refused(DATABASE_BEHIND, why)) } else { Ok(()) }
+    }
+
+    /// Notes that the wallet has skipped past the address that an operator has named.
+    pub fn note_addresses_skipped(&self, _: &CommitLock<'_>) {
+        self.kv.delete(ADDRESSES_LOST.0, ADDRESSES_LOST.1);
     }
 
     /// Whether lost commits may have carried out an order that the signers do not know.
@@ -131,7 +151,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::commit::{kv::BufferedKv, queue::CommitLock};
+    use crate::commit::kv::BufferedKv;
 
     const CHANNEL: ChannelId = ChannelId([1; 32]);
 

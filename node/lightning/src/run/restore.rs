@@ -8,11 +8,13 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{PaymentNote, Progress},
 };
+use holdfast_wallet::SIGNERS_WINDOW;
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{LightningNode, listen::peer_of_unspent};
 use crate::{
+    calls::parse,
     commit::queue::CommitLock,
     gateways::{Spending, Subject},
     onchain::labels::{self, Kind, skip_lost_addresses},
@@ -23,8 +25,11 @@ use crate::{
 
 /// The journal's times come from the signers' clocks, so the node reads it from this much earlier. That repeats nothing.
 const OVERLAP_S: u64 = 15 * 60;
-/// Nobody knows how many addresses customers have got since an old image, so the wallet leaves out this many.
+/// After an old image, the wallet leaves out at least this many addresses, because an operator's books may lack some.
 const LOST_ADDRESSES: u32 = 1000;
+/// Names the newest address of books that have none.
+const NO_ADDRESS: &str = "none";
+const NEWEST_ADDRESS: &str = "newest_address";
 
 impl LightningNode {
     pub fn restore(&self) -> &Restore {
@@ -57,11 +62,53 @@ impl LightningNode {
         }
     }
 
+    /// Accepts the loss, and skips the addresses up to the one that the request names.
+    pub async fn accept_loss_and_skip(
+        &self,
+        request: v1::AcceptDatabaseLossRequest,
+    ) -> Result<v1::AcceptDatabaseLossResponse, Error> {
+        let next_index = match request.newest_address.trim() {
+            "" => return self.accept_database_loss().await,
+            NO_ADDRESS => 0,
+            address => self.index_of(address).await? + 1,
+        };
+        let accepted = self.accept_database_loss().await?;
+        block_in_place(|| {
+            self.calls.queue().with_state(|locked| {
+                skip_lost_addresses(&self.onchain.wallet, &self.onchain.kv, [next_index, 0]);
+                self.restore().note_addresses_skipped(locked);
+            });
+        });
+        self.calls.committed().await?;
+        self.restore().witnessed().await;
+        Ok(v1::AcceptDatabaseLossResponse { needs_newest_address: false, ..accepted })
+    }
+
+    async fn index_of(&self, address: &str) -> Result<u32, Error> {
+        let address = parse::address(address, self.onchain.network).map_err(|error| match error {
+            Error::Misuse { why, .. } => Error::misuse(NEWEST_ADDRESS, why),
+            other => other,
+        })?;
+        let (wallet, script) = (self.onchain.wallet.clone(), address.script_pubkey());
+        let found = spawn_blocking(move || wallet.receive_index(&script)).await;
+        found.map_err(|error| Error::Internal(format!("searching for an address: {error}")))?.ok_or_else(|| {
+            let why = format!(
+                "{address} is no deposit address of this wallet, or over {SIGNERS_WINDOW} ahead of those that it knows: \
+                 check it, or name an older one first"
+            );
+            Error::misuse(NEWEST_ADDRESS, why)
+        })
+    }
+
     pub async fn accept_database_loss(&self) -> Result<v1::AcceptDatabaseLossResponse, Error> {
         let _turn = self.payments.sending.beginning.take("lost commits").await;
         self.calls.must_run()?;
+        let answer = |was_behind| v1::AcceptDatabaseLossResponse {
+            was_behind,
+            needs_newest_address: self.restore().needs_newest_address(),
+        };
         if self.restore().behind().is_none() {
-            return self.calls.committed().await.map(|()| v1::AcceptDatabaseLossResponse { was_behind: false });
+            return self.calls.committed().await.map(|()| answer(false));
         }
         self.restore().must_have_usable_guard()?;
         if self.restore().is_old_image() {
@@ -85,7 +132,7 @@ impl LightningNode {
             self.payments.sending.advance_all_lost().await;
             self.calls.committed().await?;
         }
-        Ok(v1::AcceptDatabaseLossResponse { was_behind })
+        Ok(answer(was_behind))
     }
 
     /// Carries out an operator's decision that every request has failed of which the signers know nothing.

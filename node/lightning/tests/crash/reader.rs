@@ -20,6 +20,8 @@ pub struct Invoices {
     /// By id, and by whether we pay.
     rows: Mutex<BTreeMap<([u8; 32], bool), PaymentRow>>,
     pub keys: Mutex<BTreeMap<String, KeyRow>>,
+    /// The texts of our offers, by id.
+    pub offers: Mutex<BTreeMap<[u8; 32], String>>,
     /// The rows of the keys whose attempt another has followed.
     failed_attempts: Mutex<BTreeMap<String, PaymentRow>>,
     pub settled: Mutex<BTreeMap<Txid, SettledTransaction>>,
@@ -217,8 +219,18 @@ impl Reader for Invoices {
         Ok(None)
     }
 
-    async fn offer(&self, _: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {
-        Ok(None)
+    async fn offer(&self, offer_id: [u8; 32]) -> Result<Option<OfferRow>, ReadError> {
+        Ok(self.offers.lock().unwrap().get(&offer_id).map(|offer| OfferRow {
+            offer_id,
+            offer: offer.clone(),
+            amount_msat: None,
+            description: String::new(),
+            label: None,
+            expires_ms: None,
+            disabled_ms: None,
+            created_ms: 0,
+            sequence: 0,
+        }))
     }
 
     async fn forwards(&self, _: u32, _: Option<u64>, _: ForwardFilter<'_>) -> Result<Vec<ForwardRow>, ReadError> {

@@ -56,7 +56,11 @@ impl PgReader {
         let hashes: Vec<&[u8]> = hashes.iter().map(|hash| &hash[..]).collect();
         let sql = "SELECT address_count, payment_count FROM holdfast.assign_lost_deposits($1, $2, $3, $4, $5)";
         let counts = |row: &Row| {
-            Ok(AssignLostDepositsResponse { address_count: row.try_get(0)?, payment_count: row.try_get(1)? })
+            Ok(AssignLostDepositsResponse {
+                address_count: row.try_get(0)?,
+                payment_count: row.try_get(1)?,
+                offer_count: 0,
+            })
         };
         Ok(self.write(sql, &[&term, &of_address, &addresses, &of_invoice, &hashes], counts).await?.pop())
     }

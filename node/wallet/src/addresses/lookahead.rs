@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use bdk_wallet::KeychainKind;
-use bitcoin::{Block, ScriptBuf};
+use bitcoin::{Block, Script, ScriptBuf};
 
 use crate::{
     addresses::scripts::{Form, Place},
@@ -43,6 +43,21 @@ impl Wallet {
             known.scripts.extend(branch.derive(first..end, &[form]));
             known.derived[at] = end;
         }
+    }
+
+    /// Finds the index of a receive address, as far ahead as [`Wallet::skip_to`] goes. That can take seconds.
+    pub fn receive_index(&self, script: &Script) -> Option<u32> {
+        const AT_ONCE: u32 = 1000;
+        let known = self.lock().wallet.scripts().place(script).map(|place| (place.keychain, place.index));
+        if let Some((keychain, index)) = known {
+            return (keychain == KeychainKind::External).then_some(index);
+        }
+        let branch = self.lock().wallet.scripts().branch(KeychainKind::External).clone();
+        let [next, _] = self.next_indexes();
+        let form = if script.is_p2tr() { Form::Taproot } else { Form::P2wpkh };
+        let firsts = (next..next + SIGNERS_WINDOW).step_by(AT_ONCE as usize);
+        let mut ahead = firsts.flat_map(|first| branch.derive(first..first + AT_ONCE, &[form]));
+        ahead.find(|(derived, _)| derived.as_script() == script).map(|(_, place)| place.index)
     }
 
     /// The addresses among those that the block pays to.

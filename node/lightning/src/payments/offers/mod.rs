@@ -3,6 +3,7 @@
 //! Uses `sending` and `receiving`, and neither of them uses this module.
 
 mod calls;
+mod lost;
 mod refunds;
 
 use std::sync::Arc;

@@ -98,6 +98,16 @@ impl Arrivals {
         }
     }
 
+    /// The id of the offer that a waiting payment is for, if any.
+    pub fn offer_of(&self, hash: &[u8; 32]) -> Option<[u8; 32]> {
+        match lock(&self.waiting).get(hash)? {
+            Event::PaymentClaimable { purpose: PaymentPurpose::Bolt12OfferPayment { payment_context, .. }, .. } => {
+                Some(payment_context.offer_id.0)
+            }
+            _ => None,
+        }
+    }
+
     /// Takes a payment out. Claim, hold or refuse it under the same lock.
     pub fn take(&self, _: &CommitLock<'_>, hash: [u8; 32]) -> Option<Event> {
         self.queue.pending().kv.push(KvWrite::Remove { key: key(hash) });

@@ -81,8 +81,8 @@ impl Receiving {
         let turn = self.arrivals.turn().await;
         let read = |hash: [u8; 32]| async move {
             let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-            let is_imported = row.is_none() && self.imported.contains(hash, Direction::Inbound).await?;
-            Ok((row, is_imported))
+            let refusal = if row.is_none() { self.why_unwanted(hash).await? } else { None };
+            Ok((row, refusal))
         };
         let rows = join_all(hashes.iter().copied().map(read));
         let late = |_| ReadError::Unavailable(format!("no answer in {ANSWER_WITHIN:?}"));
@@ -92,23 +92,32 @@ impl Receiving {
                 let mut all = Ok(());
                 for (hash, row) in hashes.iter().zip(rows) {
                     match row {
-                        Ok((_, true)) => {
+                        Ok((_, Some(why))) => {
                             if self.arrivals.take(locked, *hash).is_some() {
-                                tracing::info!(payment_hash = %PaymentHash(*hash), "refused a payment: its hash is imported");
+                                tracing::info!(payment_hash = %PaymentHash(*hash), "refused a payment: {why}");
                                 self.manager.fail_htlc_backwards(&PaymentHash(*hash));
                             }
                         }
-                        Ok((row, false)) => {
-                            blame(Suspect::Payment(*hash), || {
-                                self.decide(locked, PaymentHash(*hash), row.as_ref(), &turn)
-                            })
-                        }
+                        Ok((row, None)) => blame(Suspect::Payment(*hash), || {
+                            self.decide(locked, PaymentHash(*hash), row.as_ref(), &turn)
+                        }),
                         Err(error) => all = Err(error),
                     }
                 }
                 all
             })
         })
+    }
+
+    /// Why the database rules out a payment whose hash has no row.
+    async fn why_unwanted(&self, hash: [u8; 32]) -> Result<Option<&'static str>, ReadError> {
+        if self.imported.contains(hash, Direction::Inbound).await? {
+            return Ok(Some("its hash is imported"));
+        }
+        // LDK accepts payments for each offer that it has ever made. Without the offer's row, no program would see them.
+        let Some(offer_id) = self.arrivals.offer_of(&hash) else { return Ok(None) };
+        let is_lost = self.calls.reader().offer(offer_id).await?.is_none();
+        Ok(is_lost.then_some("the database has lost its offer: adopt that with `holdfast database assign`"))
     }
 
     fn decide(&self, locked: &CommitLock<'_>, payment_hash: PaymentHash, row: Option<&PaymentRow>, turn: &Turn<'_>) {

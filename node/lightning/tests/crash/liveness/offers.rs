@@ -52,6 +52,7 @@ impl Run<'_> {
         let (keys, secp) = (self.hostile.node.keys.clone(), Secp256k1::new());
         let offer =
             self.ours.manager.create_offer_builder_using_router(&OneHop(keys.clone())).unwrap().build().unwrap();
+        self.store.invoices.offers.lock().unwrap().insert(offer.id().0, offer.to_string());
         let contents =
             Contents { kind: case.chosen(Choice::OnionContents, REQUEST), bytes: self.request(&offer, case) };
         let context = MessageContext::Offers(OffersContext::InboundPayment { payment_hash: PaymentHash([0; 32]) });
