@@ -233,6 +233,7 @@ cold-test: system bitcoind build
 .PHONY: recoveries
 recoveries: system bitcoind build
 	HOLDFAST_LOSSES=$(ONLY) $(DEPLOYMENTS) --ignored --nocapture outages::losses:: $(if $(ONLY),,outages::old_image::)
+	$(if $(ONLY),,$(DEPLOYMENTS) --include-ignored --nocapture outages::newer_than_backup::)
 
 .PHONY: older-core-test bench-coins
 older-core-test: system build

@@ -1,12 +1,12 @@
 //! The steps that pay over Lightning.
 
-use anyhow::{Context, Result, anyhow, ensure};
+use anyhow::{Context, Result, ensure};
 use holdfast_local::{Counterparty, Outcome, Probe};
 use holdfast_softhsm_tests::PROMPT;
-use ldk_node::{Event, lightning::offers::offer::Offer};
 use tokio::task::block_in_place;
 
 use super::{EVENTS, History, field};
+use crate::outages::newer_than_backup::pays_offer;
 
 /// Until a new channel is announced, no side may have a path for onion messages. The command would keep trying.
 const OFFER_TIMEOUT: &str = "--timeout=3s";
@@ -52,25 +52,21 @@ impl History<'_> {
     }
 
     pub async fn receive_for_offer(&mut self, payer: &Counterparty, msat: u64) -> Result<()> {
+        let Some(offer) = self.offer(msat) else { return Ok(()) };
+        self.receive_for(payer, &offer, msat).await.map(drop)
+    }
+
+    /// A new offer of ours, unless the node has no path for it.
+    pub fn offer(&mut self, msat: u64) -> Option<String> {
         let key = self.new_key();
-        let created = self.twice(&["offer", "create", &format!("{msat}msat"), OFFER_TIMEOUT], &key);
-        let Some(offer) = field(&created, "offer") else { return Ok(()) };
-        let offer: Offer = offer.parse().map_err(|error| anyhow!("our offer: {error:?}"))?;
-        let id = block_in_place(|| payer.node().bolt12_payment().send(&offer, None, None, None)).ok();
-        if id.is_none() {
-            return Ok(());
-        }
-        let has_ended = async || {
-            let is_paid = payer.events().into_iter().find_map(|event| match event {
-                Event::PaymentSuccessful { payment_id, .. } if payment_id == id => Some(true),
-                Event::PaymentFailed { payment_id, .. } if payment_id == id => Some(false),
-                _ => None,
-            });
-            Ok(is_paid.map_or_else(|| Probe::Waiting("it is pending".into()), Probe::Ready))
-        };
-        let is_paid = self.scene.wait_for("the payment of our offer to end", PROMPT, has_ended).await?;
+        field(&self.twice(&["offer", "create", &format!("{msat}msat"), OFFER_TIMEOUT], &key), "offer")
+    }
+
+    /// Returns whether the payer has paid the offer.
+    pub async fn receive_for(&mut self, payer: &Counterparty, offer: &str, msat: u64) -> Result<bool> {
+        let is_paid = pays_offer(self.scene, payer, offer).await?;
         self.judge.totals.received_msat += if is_paid { msat } else { 0 };
-        Ok(())
+        Ok(is_paid)
     }
 
     pub async fn forward(&mut self, payer: &Counterparty, payee: &Counterparty, msat: u64) -> Result<()> {

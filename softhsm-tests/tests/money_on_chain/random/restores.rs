@@ -11,8 +11,11 @@ use super::{
 };
 use crate::money_on_chain::LONGEST_RECOVERY;
 
+const OFFER_MSAT: u64 = 1_234_567;
+
 impl History<'_> {
-    /// Restores a backup that lacks a few steps. Then the operator puts back the newest copy, or accepts the loss.
+    /// Restores a backup that lacks a few steps, an offer, and sometimes a force-close of ours. Then the operator puts back
+    /// the newest copy, or accepts the loss.
     pub async fn restore(&mut self) -> Result<()> {
         let scene = self.scene;
         let (at_backup, old_shares) = (self.judge.lightning(), shares_msat(scene));
@@ -25,10 +28,26 @@ impl History<'_> {
             self.take(step).await?;
             self.judge.agrees().await?;
         }
+        let offer = self.offer(OFFER_MSAT);
+        let peer = if self.rng.bool() { scene.alice() } else { scene.bob() };
+        let closes = self.rng.bool() && has_channel(peer);
+        if closes {
+            // So that our commitment is newer than the backup's.
+            self.receive(&[peer], 7_654_321).await?;
+            self.judge.agrees().await?;
+        }
         // Its answer waits until the signer knows that the backup is old.
         self.take(Step::Withdraw).await?;
         self.new_address(true)?;
         let (channels, shares) = (scene.channels().await?, shares_msat(scene));
+        if closes {
+            let channel = scene.channel_with(peer).await?;
+            self.tell(&format!("force-closing {}", channel.channel_id));
+            scene.force_close(&channel).await?;
+            scene.winning_spender("a commitment", channel.funding_outpoint.parse()?).await?;
+            self.judge.closes += 1;
+            self.closed(peer).await?;
+        }
 
         scene.stop_replicas()?;
         let newest = scene.postgres().restore(&old).await?;
@@ -68,7 +87,10 @@ impl History<'_> {
         for peer in without_channel {
             self.open(peer, 2_345_678).await?;
         }
-        Ok(())
+        let Some(offer) = offer.filter(|_| has_channel(peer)) else { return Ok(()) };
+        ensure!(!self.receive_for(peer, &offer, OFFER_MSAT).await?, "a lost offer has taken money");
+        scene.ok(&["database", "assign", "--scope", "shop", &offer]);
+        self.receive_for(peer, &offer, OFFER_MSAT).await.map(drop)
     }
 
     /// Opens new channels and loses the database. A backup of the channels and a rescan must find all the money.
