@@ -10,6 +10,9 @@
 #
 # A hijacked replica can export any name and any value, but Prometheus sets the label `job`. So each rule about the signers
 # selects their job, and no alert about a hijacked replica depends on a replica's metrics.
+#
+# A scraper without a token sees no amounts, so the rules read ratios and flags. Programs of version 0.8 lack those. Where
+# a rule reads amounts after an `or`, that part keeps it working until they are upgraded.
 groups:
   - name: holdfast-leadership
     rules:
@@ -342,7 +345,8 @@ groups:
           runbook: docs/how-to/limits.md#refusals
       - alert: HoldfastAllowanceLow
         expr: >-
-          max(holdfast_signer_spent_today_sat{job="holdfast-signer"})
+          max(holdfast_signer_allowance_used_ratio{job="holdfast-signer"}) > 0.8
+          or max(holdfast_signer_spent_today_sat{job="holdfast-signer"})
           / max(holdfast_signer_daily_allowance_sat{job="holdfast-signer"}) > 0.8
         labels: {severity: ticket}
         annotations:
@@ -353,7 +357,8 @@ groups:
           runbook: docs/how-to/limits.md#3-choose-the-daily-allowance
       - alert: HoldfastBoundFull
         expr: >-
-          max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="forwards"}
+          max(holdfast_signer_limit_used_ratio{job="holdfast-signer",limit="forwards"}) > 0.8
+          or max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="forwards"}
           / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 15m
         labels: {severity: ticket}
@@ -363,7 +368,8 @@ groups:
           runbook: docs/how-to/limits.md#the-bound
       - alert: HoldfastLimitNearlyUsed
         expr: >-
-          max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}
+          max by (limit) (holdfast_signer_limit_used_ratio{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}) > 0.8
+          or max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}
           / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 5m
         labels: {severity: ticket}
@@ -374,7 +380,8 @@ groups:
           runbook: docs/reference/limits.md#daily-limits
       - alert: HoldfastFeesHigh
         expr: >-
-          max(holdfast_signer_fees_today_sat{job="holdfast-signer"})
+          max(holdfast_signer_fees_high{job="holdfast-signer"}) == 1
+          or max(holdfast_signer_fees_today_sat{job="holdfast-signer"})
           > min(holdfast_signer_daily_fees_sat{job="holdfast-signer"})
         labels: {severity: page}
         annotations:
@@ -533,13 +540,14 @@ groups:
           description: A channel never rests, or the check is stuck. `holdfast ledger check` shows which.
       - alert: HoldfastReserveLow
         expr: >-
-          (holdfast_reserve_covers_sat_per_vb and holdfast_reserve_missing_sat > 0)
+          holdfast_reserve_low == 1
+          or (holdfast_reserve_covers_sat_per_vb and holdfast_reserve_missing_sat > 0)
           or holdfast_reserve_covers_sat_per_vb < holdfast_claim_fee_rate_sat_per_vb
         for: 30m
         labels: {severity: ticket}
         annotations:
-          summary: The wallet can pay for closing all channels only up to {{ $value }} sat/vB
-          description: That is below the reserve, or below today's fees. Send a coin to `holdfast address`.
+          summary: The wallet may not be able to pay for closing all channels
+          description: Its coins are below the reserve, or too few for today's fees. Send a coin to `holdfast address`.
       - alert: HoldfastDatabaseBehind
         expr: holdfast_database_behind == 1
         labels: {severity: page}
@@ -619,12 +627,14 @@ groups:
           runbook: docs/how-to/alerts.md#claims-cannot-pay-their-fees
       - alert: HoldfastWatchtowerReserveLow
         expr: >-
-          max(holdfast_signer_reserve_sat{job="holdfast-signer"})
+          max(holdfast_signer_reserve_enough{job="holdfast-signer"}) == 0
+          and max(holdfast_signer_watchtower_height{job="holdfast-signer"}) > 0
+          or max(holdfast_signer_reserve_sat{job="holdfast-signer"})
           < max(holdfast_signer_reserve_needed_sat{job="holdfast-signer"})
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: The watchtower's reserve of {{ $value }} sat would not last through a fee spike
+          summary: The watchtower's reserve would not last through a fee spike
           description: The watchtower could not pay for all claims of the payments in flight.
           runbook: docs/how-to/watchtower.md#the-reserve
 

@@ -7,9 +7,10 @@ rule_files:
   - alerts.yml
 
 scrape_configs:
-  # List all replicas, standbys too, or the alert that nobody leads cannot work. The health listener shows balances, so let
-  # only Prometheus reach it.
+  # List all replicas, standbys too, or the alert that nobody leads cannot work.
   - job_name: holdfast
+    # The dashboards' amounts need the replicas' token. The alerts do not.
+    # authorization: {credentials_file: node-health.token}
     # So that a hijacked replica cannot flood Prometheus. Never set honor_labels, or it could pose as a signer.
     sample_limit: 10000
     static_configs:
@@ -17,6 +18,7 @@ scrape_configs:
       - targets: ["replica-a.example:9737", "replica-b.example:9737"]
   # The alerts select this job by its name. Scrape the signers directly, and not through a replica's machine.
   - job_name: holdfast-signer
+    # authorization: {credentials_file: signer-health.token}
     static_configs:
       - targets: ["signer-1.example:9912", "signer-2.example:9912"]
   # Delete this job if you run no separate fronts.

@@ -26,6 +26,7 @@ use holdfast_net::Instance;
 use holdfast_ops::{
     exit::Exit,
     log,
+    login::{Login, NODE_TOKEN},
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat},
@@ -164,7 +165,10 @@ async fn serve(config: NodeConfig, credentials: Credentials, name: String) -> Re
     let mut signals = Signals::new().map_err(|e| Failure { exit: Exit::Software, why: format!("signals: {e}") })?;
     let api = bind(config.api.listen).await?;
     let health = match &config.health {
-        Some(health) => Some((bind(health.listen).await?, health.names.clone())),
+        Some(health) => {
+            let login = Login::load(health.listen, &config.tls.key, NODE_TOKEN);
+            Some((bind(health.listen).await?, health.names.clone(), login))
+        }
         None => None,
     };
     info!(replica = %name, network = %config.network, api = %config.api.listen, "standing by");
@@ -182,8 +186,8 @@ async fn serve(config: NodeConfig, credentials: Credentials, name: String) -> Re
     let mut servers = JoinSet::new();
     let serving = holdfast_api::serve(backend.clone(), metrics.clone(), api, credentials, name, until_stopped());
     servers.spawn(async { serving.await.map_err(|e| format!("operators' API: {e}")) });
-    if let Some((listener, names)) = health {
-        let serving = holdfast_api::serve_health(backend, metrics, listener, names, until_stopped());
+    if let Some((listener, names, login)) = health {
+        let serving = holdfast_api::serve_health(backend, metrics, listener, names, login, until_stopped());
         let serving = replica.aside().spawn(serving);
         servers.spawn(async { serving.await.map_err(|e| format!("health: {e}"))?.map_err(|e| format!("health: {e}")) });
     }

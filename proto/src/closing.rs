@@ -15,6 +15,8 @@ pub const SLOTS_PER_PLACE: u16 = 128;
 pub const MAX_COMMITMENT_FEE_SAT: u64 = 1_450_000;
 /// The default of `rules.defended_fee_rate_sat_per_vb`.
 pub const DEFENDED_SAT_PER_VB: u32 = 100;
+/// A node on `bitcoin` gets its first channel only once the reserve of its watchtower has held this amount.
+pub const FIRST_RESERVE_SAT: u64 = 300_000;
 
 /// The weights of transactions and their parts, in weight units.
 pub mod weight {

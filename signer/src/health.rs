@@ -1,16 +1,16 @@
-//! Health and metrics over plain HTTP, for service managers and monitoring. Nothing here is secret.
+//! Health and metrics over plain HTTP, for service managers and monitoring.
 
 use std::{future::Future, io, sync::Arc};
 
 use axum::{
     Router,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, header},
+    http::{HeaderMap, HeaderValue, StatusCode, header},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::get,
 };
-use holdfast_ops::{health, host};
+use holdfast_ops::{health, host, login::Login};
 use holdfast_proto::tls::Credentials;
 use tokio::net::TcpListener;
 
@@ -22,11 +22,13 @@ use crate::service::SignerCore;
 /// - `/readyz`: 200 if the last self-test of custody and guard passed and the certificate is valid, or else 503 and
 ///   the reason.
 /// - `/metrics`: OpenMetrics, or 421 if the `Host` is neither an address, nor `localhost`, nor one of `names`.
+///   `login` decides who sees the amounts.
 pub async fn serve(
     core: Arc<SignerCore>,
     credentials: Credentials,
     listener: TcpListener,
     names: Vec<String>,
+    login: Login,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let router = Router::new()
@@ -34,9 +36,11 @@ pub async fn serve(
         .route_layer(middleware::from_fn_with_state(Arc::from(names), by_our_name))
         .route("/livez", get(health::livez))
         .route("/readyz", get(readyz))
-        .with_state((core, credentials));
+        .with_state((core, credentials, Arc::new(login)));
     health::serve(listener, router, shutdown).await
 }
+
+type Shared = State<(Arc<SignerCore>, Credentials, Arc<Login>)>;
 
 /// Rejects unknown host names, so that no web page can read the answer through a browser (DNS rebinding).
 async fn by_our_name(State(names): State<Arc<[String]>>, request: Request, next: Next) -> Response {
@@ -48,7 +52,7 @@ async fn by_our_name(State(names): State<Arc<[String]>>, request: Request, next:
     }
 }
 
-async fn readyz(State((core, credentials)): State<(Arc<SignerCore>, Credentials)>) -> Response {
+async fn readyz(State((core, credentials, _)): Shared) -> Response {
     match core.not_ready() {
         None if credentials.has_expired() => {
             (StatusCode::SERVICE_UNAVAILABLE, "its certificate has expired: issue a new one\n").into_response()
@@ -58,11 +62,11 @@ async fn readyz(State((core, credentials)): State<(Arc<SignerCore>, Credentials)
     }
 }
 
-async fn metrics(State((core, credentials)): State<(Arc<SignerCore>, Credentials)>) -> Response {
+async fn metrics(State((core, credentials, login)): Shared, headers: HeaderMap) -> Response {
     let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
     // This waits for the guard's lock, which a long decision may hold.
     match tokio::task::spawn_blocking(move || core.metrics_text(credentials.expires())).await {
-        Ok(text) => ([(header::CONTENT_TYPE, kind)], text).into_response(),
+        Ok(text) => ([(header::CONTENT_TYPE, kind)], login.visible_metrics(&headers, text)).into_response(),
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
 }

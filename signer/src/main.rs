@@ -14,8 +14,8 @@ use holdfast_signer::{
 use zeroizing_alloc::ZeroAlloc;
 
 use self::commands::{
-    Exit, Failure, allow, backup, change_secret, check, guard, import, init, join, journal, limits, list, pause, pins,
-    qualify, recover, rescue, reserve, restore, revoke, rewrap, run, status, verify_share,
+    Exit, Failure, allow, backup, change_secret, check, choices::Choices, guard, import, init, join, journal, limits,
+    list, pause, pins, qualify, recover, rescue, reserve, restore, revoke, rewrap, run, status, verify_share,
 };
 
 /// Overwrites all freed memory, because secrets pass through libraries that leave them there.
@@ -44,10 +44,12 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
         /// The signer's configuration
         #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
         config: PathBuf,
-        /// Create the node key in the token, or derive it from the seed [default: token with backend pkcs11, else
-        /// sealed]
+        /// Create the node key in the token, which it can then never leave, or derive it from the seed [default: token
+        /// with backend pkcs11, else sealed]
         #[arg(long, value_name = "PLACE")]
         identity: Option<IdentityPlace>,
+        #[command(flatten)]
+        choices: Choices,
     },
     /// Create the keys of a node that ran on LDK or ldk-node, from its seed or mnemonic
     Import(import::Args),
@@ -144,7 +146,7 @@ fn command(command: Command) -> Result<(), Failure> {
     harden::process().map_err(|e| Failure::new(Exit::Software, format!("hardening the process: {e}")))?;
     match command {
         Command::Qualify(args) => qualify::run(&args),
-        Command::Init { config, identity } => init::run(&config, identity),
+        Command::Init { config, identity, choices } => init::run(&config, identity, &choices),
         Command::Import(args) => import::run(args),
         Command::ChangeSecret(args) => change_secret::run(&args),
         Command::Rewrap(args) => rewrap::run(&args),

@@ -81,6 +81,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("reserve_sat", "What the wallet keeps for the fees of closing channels"),
     ("reserve_missing_sat", "What the wallet's confirmed coins lack of that"),
     ("reserve_covers_sat_per_vb", "Highest fee rate at which the confirmed coins pay for closing all channels"),
+    ("reserve_low", "1 if those coins lack some of the reserve, or do not cover what a claim bids at first"),
     ("claim_fee_rate_sat_per_vb", "Fee rate that a claim with a deadline bids at first"),
     ("claims_underfunded", "Claims that bid less than they need"),
     ("failed_sends", "Withdrawals of the last 1008 blocks that can no longer confirm"),
@@ -200,6 +201,8 @@ fn values(s: &Snapshot) -> Vec<Value> {
         if let Some(rate) = balance.reserve_covers_sat_per_vb {
             put("reserve_covers_sat_per_vb", &[], rate.into());
         }
+        let is_low = |rate| balance.reserve_missing_sat > 0 || rate < balance.claim_fee_rate_sat_per_vb;
+        put("reserve_low", &[], f64::from(u8::from(balance.reserve_covers_sat_per_vb.is_some_and(is_low))));
         put("claim_fee_rate_sat_per_vb", &[], balance.claim_fee_rate_sat_per_vb.into());
         put("claims_underfunded", &[], balance.underfunded_claim_count.into());
         put("failed_sends", &[], balance.failed_send_txids.len() as f64);

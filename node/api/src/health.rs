@@ -5,12 +5,12 @@ use std::{future::Future, io, sync::Arc};
 use axum::{
     Router,
     extract::{Request, State},
-    http::{HeaderValue, StatusCode, Uri, header},
+    http::{HeaderMap, HeaderValue, StatusCode, Uri, header},
     middleware::{self, Next},
     response::{IntoResponse, Response},
     routing::get,
 };
-use holdfast_ops::{health, host};
+use holdfast_ops::{health, host, login::Login};
 use holdfast_proto::node::v1::FindingSeverity;
 use tokio::net::TcpListener;
 
@@ -26,12 +26,13 @@ use crate::{Backend, Metrics, snapshot::Observer, status_page};
 /// - `/`: the status page. It has no controls.
 ///
 /// None of them shows secrets. `/metrics` and `/` answer 421 if the `Host` is not an IP address, `localhost` or one of
-/// `names`.
+/// `names`. Without a `login`, `/` is refused, and `/metrics` has no amounts.
 pub async fn serve_health(
     backend: Arc<dyn Backend>,
     metrics: Arc<Metrics>,
     listener: TcpListener,
     names: Vec<String>,
+    login: Login,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) -> io::Result<()> {
     let observer = Arc::new(Observer::new(backend.clone()));
@@ -43,11 +44,11 @@ pub async fn serve_health(
         .route("/livez", get(health::livez))
         .route("/readyz", get(readyz))
         .route("/leader", get(leader))
-        .with_state((backend, metrics, observer));
+        .with_state((backend, metrics, Arc::new(login), observer));
     health::serve(listener, router, shutdown).await
 }
 
-type Shared = State<(Arc<dyn Backend>, Arc<Metrics>, Arc<Observer>)>;
+type Shared = State<(Arc<dyn Backend>, Arc<Metrics>, Arc<Login>, Arc<Observer>)>;
 
 /// Prevents DNS rebinding: a web page under somebody else's name must not read our balances.
 async fn by_our_name(State(names): State<Arc<[String]>>, request: Request, next: Next) -> Response {
@@ -80,16 +81,19 @@ async fn leader(State((backend, ..)): Shared) -> Response {
     }
 }
 
-async fn page(State((.., observer)): Shared) -> Response {
+async fn page(State((.., login, observer)): Shared, headers: HeaderMap) -> Response {
+    if !login.admits(&headers) {
+        return login.refusal();
+    }
     status_page::answer(&*observer.look().await)
 }
 
-async fn render(State((_, metrics, observer)): Shared) -> Response {
+async fn render(State((_, metrics, login, observer)): Shared, headers: HeaderMap) -> Response {
     metrics.show(observer.look().await);
     match metrics.render() {
         Ok(text) => {
             let kind = "application/openmetrics-text; version=1.0.0; charset=utf-8";
-            ([(header::CONTENT_TYPE, kind)], text).into_response()
+            ([(header::CONTENT_TYPE, kind)], login.visible_metrics(&headers, text)).into_response()
         }
         Err(_) => StatusCode::INTERNAL_SERVER_ERROR.into_response(),
     }
@@ -112,12 +116,18 @@ mod tests {
 
     impl Server {
         async fn start(backend: Fake) -> Self {
+            Self::with_login(backend, Login::NotNeeded).await
+        }
+
+        async fn with_login(backend: Fake, login: Login) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let address = listener.local_addr().unwrap();
             let (stop, stopped) = oneshot::channel::<()>();
             let metrics = Arc::new(Metrics::new());
             let names = vec!["ours.example".into()];
-            tokio::spawn(serve_health(Arc::new(backend), metrics, listener, names, async { drop(stopped.await) }));
+            tokio::spawn(serve_health(Arc::new(backend), metrics, listener, names, login, async {
+                drop(stopped.await)
+            }));
             Self { address, _stop: stop }
         }
 
@@ -126,8 +136,12 @@ mod tests {
         }
 
         async fn get_by(&self, host: &str, path: &str) -> (u16, String) {
+            self.get_with(&format!("host: {host}"), path).await
+        }
+
+        async fn get_with(&self, headers: &str, path: &str) -> (u16, String) {
             let mut stream = TcpStream::connect(self.address).await.unwrap();
-            let request = format!("GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n");
+            let request = format!("GET {path} HTTP/1.1\r\n{headers}\r\nconnection: close\r\n\r\n");
             stream.write_all(request.as_bytes()).await.unwrap();
             let mut answer = String::new();
             stream.read_to_string(&mut answer).await.unwrap();
@@ -168,7 +182,14 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let metrics = Arc::new(Metrics::new());
         let aside = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let serving = serve_health(Arc::new(Fake::leading()), metrics, listener, Vec::new(), std::future::pending());
+        let serving = serve_health(
+            Arc::new(Fake::leading()),
+            metrics,
+            listener,
+            Vec::new(),
+            Login::NotNeeded,
+            std::future::pending(),
+        );
         let _serving = aside.spawn(serving);
         // This test's own runtime has a single thread, and the blocking calls below keep it busy.
         let mut stream = TcpStream::connect(address).unwrap();
@@ -185,6 +206,38 @@ mod tests {
         let server = Server::start(Fake { away: vec!["signer: no answer".into()], ..Fake::leading() }).await;
         assert_eq!(server.get("/readyz").await, (503, "signer: no answer\n".into()));
         assert_eq!(server.get("/livez").await.0, 200);
+    }
+
+    #[tokio::test]
+    async fn without_the_token_the_probes_answer_and_no_amount_is_shown() {
+        let server = Server::with_login(Fake::leading(), Login::Token(b"secret".to_vec().into())).await;
+        for path in ["/livez", "/readyz", "/leader"] {
+            assert_eq!(server.get(path).await.0, 200, "{path}");
+        }
+        assert_eq!(server.get("/").await.0, 401);
+        let open = server.get("/metrics").await.1;
+        assert!(open.contains("\nholdfast_leading 1\n") && open.contains("\nholdfast_reserve_low "), "{open}");
+        assert!(!open.contains("_sat") && !open.contains("liquidity") && open.ends_with("# EOF\n"), "{open}");
+
+        let logged_in = "host: localhost\r\nauthorization: Bearer secret";
+        assert_eq!(server.get_with(logged_in, "/").await.0, 200);
+        assert!(server.get_with(logged_in, "/metrics").await.1.contains("\nholdfast_balance_sat{"));
+    }
+
+    /// After its first `or`, an alert may read amounts, which programs of version 0.8 have in place of the ratios.
+    #[test]
+    fn every_alert_can_fire_without_a_login() {
+        let alerts = include_str!("../../../deploy/monitoring/alerts.yml");
+        for alert in alerts.split("- alert: ").skip(1) {
+            let (name, rest) = alert.split_once('\n').unwrap();
+            let (_, rest) = rest.split_once("expr:").unwrap();
+            let expression = rest.split("labels:").next().unwrap();
+            let needs_login = |part: &str| {
+                let mut words = part.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+                words.any(holdfast_ops::login::needs_login)
+            };
+            assert!(!needs_login(expression.split(" or ").next().unwrap()), "{name} needs a ratio or a flag");
+        }
     }
 
     /// Anyone can point a name of theirs at our address.

@@ -8,7 +8,8 @@
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
-//! - [`health`]: the listener for health checks; [`host`]: which requests it answers; [`exit`]: exit codes;
+//! - [`health`]: the listener for health checks; [`host`]: which requests it answers; [`login`]: who sees amounts there;
+//! - [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
 pub mod connect;
@@ -18,6 +19,8 @@ pub mod health;
 pub mod host;
 #[cfg(feature = "logs")]
 pub mod log;
+#[cfg(feature = "service")]
+pub mod login;
 #[cfg(feature = "manual")]
 pub mod manual;
 #[cfg(feature = "service")]

@@ -12,6 +12,7 @@
 //! - [`limits`]: the limits that operators set; [`overview`]: their use; [`pass`]: how they let one request exceed them;
 //! - [`receipts`]: which payments are ours for good; [`revocation`]: what becomes of a revoked operator's orders;
 //! - [`quorum`]: how many approvers an order needs;
+//! - [`precautions`]: what a new node lacks before it takes money;
 //! - [`progress`]: how far the replicas' database has come; [`time`]: the time that all signers share.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
@@ -37,6 +38,7 @@ pub mod overview;
 #[cfg(test)]
 mod page;
 pub mod pass;
+pub mod precautions;
 pub mod preimages;
 pub mod progress;
 pub mod purses;

@@ -11,7 +11,7 @@ use bitcoin::{FeeRate, OutPoint, Script, Txid, consensus::serialize, hashes::Has
 
 use crate::{
     bytes::Digest,
-    orders::{Kind, Order, Purpose},
+    orders::{Kind, Order, Orders, Purpose},
     spending::{Books, budget::valid_order},
 };
 
@@ -50,7 +50,16 @@ impl<T: Stored> Note<T> {
     }
 
     pub fn set(&self, books: &mut dyn Books, value: T, until_ms: u64) {
-        books.set_order(self.0, Some(Order { left_msat: value.encode(), until_ms, kind: T::KIND }));
+        books.set_order(self.0, Some(Self::stored(value, until_ms)));
+    }
+
+    /// Returns a record that has only this note, and that record's number, for the first commit of a guard.
+    pub fn alone(&self, value: T, until_ms: u64) -> (u16, Orders) {
+        (self.0.bucket(), Orders([(self.0, Self::stored(value, until_ms))].into()))
+    }
+
+    fn stored(value: T, until_ms: u64) -> Order {
+        Order { left_msat: value.encode(), until_ms, kind: T::KIND }
     }
 
     /// Sets it for at least `for_ms`, and never shortens its life.

@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    path::PathBuf,
+    path::{Path, PathBuf},
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -11,7 +11,7 @@ use holdfast_signer::{
     custody::{self, Seed},
     harden::confine,
     private_file,
-    seed::backup::{self, Quorum, Share, Source},
+    seed::backup::{self, BackupStatus, Quorum, Share, Source},
 };
 
 use super::{
@@ -27,25 +27,47 @@ Example, five shares of which any three restore the seed:
   holdfast-signer backup --config signer.toml --shares 5 --threshold 3 --out /media/usb
 
 Store the files in five different places, then delete them here. Check one at any time with `holdfast-signer
-verify-share`. The signer may keep running.")]
+verify-share`. The signer may keep running.
+
+A new node on bitcoin gives out no address, and has no channel, until you have run this command.")]
 pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
+    #[command(flatten)]
+    plan: Option<Plan>,
+    /// Make no shares, and only tell the node that you keep its seed safe in another way
+    #[arg(long, conflicts_with_all = ["shares", "threshold", "out"])]
+    kept_elsewhere: bool,
+}
+
+#[derive(clap::Args)]
+struct Plan {
     /// How many shares to make, at most 255
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", required = false, required_unless_present = "kept_elsewhere")]
     shares: u8,
     /// How many of them restore the seed, at least 2
-    #[arg(long, value_name = "K")]
+    #[arg(long, value_name = "K", required = false, required_unless_present = "kept_elsewhere")]
     threshold: u8,
     /// The folder for the shares, one file each. Existing files are never replaced
-    #[arg(long, value_name = "FOLDER")]
+    #[arg(long, value_name = "FOLDER", required = false, required_unless_present = "kept_elsewhere")]
     out: PathBuf,
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
+    if let Some(plan) = &args.plan {
+        return make_shares(&args.config, plan);
+    }
+    let data_dir = SignerConfig::load(&args.config)?.data_dir;
+    let node_id = node_id::read(&data_dir)?;
+    BackupStatus::Done.write(&data_dir).map_err(|e| Failure::cannot_write(&BackupStatus::path(&data_dir), e))?;
+    println!("noted that you keep the seed of node {node_id} elsewhere");
+    Ok(())
+}
+
+fn make_shares(config: &Path, args: &Plan) -> Result<(), Failure> {
     let quorum = Quorum::new(args.threshold, args.shares).map_err(|e| Failure::new(Exit::Usage, e))?;
-    let config = SignerConfig::load(&args.config)?;
+    let config = SignerConfig::load(config)?;
     let node_id = node_id::read(&config.data_dir)?;
     // The folder must exist before the process can be allowed to write to it.
     let directory = Directory::make(&args.out)?;
@@ -81,6 +103,13 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     }
     directory.keep();
     paths.iter().for_each(|path| println!("{}", path.display()));
+    if let Err(error) = BackupStatus::Done.write(&config.data_dir) {
+        eprintln!(
+            "holdfast-signer: the shares are complete, but the node does not learn of them: {}: {error}. Run \
+             `holdfast-signer backup --kept-elsewhere` as the signer's user",
+            BackupStatus::path(&config.data_dir).display()
+        );
+    }
     if custody.identity_in_token() {
         eprintln!(
             "holdfast-signer: the key of node {node_id} was made in the token and is not in this backup. Back up the \

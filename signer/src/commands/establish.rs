@@ -6,7 +6,7 @@ use bitcoin::secp256k1::PublicKey;
 use holdfast_signer::{
     config::{CustodyConfig, SignerConfig},
     custody::{self, Custody, CustodyError, Seed, describe},
-    guard::{self, place},
+    guard::{self, SeedOrigin, place},
     harden::{confine, stop},
     keys::{NodeKeys, same_seed},
     rules::channel::Bytes,
@@ -46,6 +46,7 @@ pub fn refuse_node(data_dir: &Path) -> Result<(), Failure> {
 /// Also confines the process, which is only possible once the data directory exists.
 pub fn establish(
     config: &SignerConfig,
+    origin: SeedOrigin,
     make: impl FnOnce() -> Result<Arc<dyn Custody>, CustodyError>,
 ) -> Result<PublicKey, Failure> {
     refuse_existing(config)?;
@@ -59,7 +60,7 @@ pub fn establish(
     let id = custody.identity().public_key();
     let proved = custody.self_test().map_err(Failure::from).and_then(|()| {
         let key = NodeKeys::new(custody.unseal()?, config.network)?.guard_records_key();
-        guard::found(&*guard, &key, Bytes(id.serialize()), &config.network.to_string())?;
+        guard::found_for(origin, &*guard, &key, Bytes(id.serialize()), &config.network.to_string())?;
         Ok(confined.seal()?)
     });
     proved.and_then(|()| node_id::record(&config.data_dir, &id)).map_err(|e| {
@@ -74,7 +75,7 @@ pub fn establish(
 
 /// Like [`establish`], for an existing seed. Reads the stored seed back and compares it.
 pub fn establish_with(config: &SignerConfig, seed: &Seed) -> Result<PublicKey, Failure> {
-    establish(config, || {
+    establish(config, SeedOrigin::Existing, || {
         let custody = custody::import(&config.custody, config.network, &config.data_dir, seed.clone())?;
         match prove(config, &custody.identity().public_key(), seed) {
             Ok(()) => Ok(custody),

@@ -11,6 +11,7 @@ use holdfast_signer::{
 };
 
 use super::{
+    choices::Choices,
     confirm::confirm,
     establish::{establish_with, refuse_existing},
     failure::{Exit, Failure},
@@ -38,6 +39,8 @@ pub struct Args {
     /// The node id that you expect. Without it, the command prints the node id and changes nothing
     #[arg(long, value_name = "ID")]
     expect_node_id: Option<PublicKey>,
+    #[command(flatten)]
+    choices: Choices,
 }
 
 #[derive(clap::Args)]
@@ -81,6 +84,7 @@ pub fn run(args: Args) -> Result<(), Failure> {
     }
     let found = SeedIdentity::new(&seed)?.public_key();
     confirm(&found, config.network, args.expect_node_id.as_ref())?;
+    args.choices.check(&config)?;
     let id = establish_with(&config, &seed)?;
     println!("{id}");
     Ok(())

@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 
-use bitcoin::FeeRate;
+use bitcoin::{FeeRate, Network};
 use holdfast_signer::{
     bitcoind::Sent,
     config::SignerConfig,
     harden::confine,
     memory::on_clean_stack,
     rescue::{estimate, highest_feerate, reserve},
+    seed::backup::BackupStatus,
 };
 
 use super::{
@@ -55,6 +56,12 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             let (_, keys) = on_clean_stack(|| keys::open(&config, &node_id))?;
             confined.seal()?;
             println!("{}", reserve::address(keys.reserve(), config.network));
+            if config.network == Network::Bitcoin && BackupStatus::read(&config.data_dir) == Some(BackupStatus::Missing)
+            {
+                eprintln!(
+                    "holdfast-signer: the seed has no backup yet: run `holdfast-signer backup` before you send coins"
+                );
+            }
             Ok(())
         }
         Command::Withdraw(args) => withdraw(args),

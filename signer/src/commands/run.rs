@@ -5,6 +5,7 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bitcoin::secp256k1::PublicKey;
 use holdfast_input::config::sources;
 use holdfast_ops::{
+    login::{Login, SIGNER_TOKEN},
     service::{report_ready, report_stopping, start_watchdog},
     telemetry::{self, LogFormat},
 };
@@ -114,7 +115,8 @@ async fn serve(
     };
     if let Some(address) = config.health_listen {
         let (listener, names) = (bind(address).await?, config.health_names.clone());
-        tokio::spawn(health::serve(core.clone(), credentials.clone(), listener, names, until_stopped()));
+        let login = Login::load(address, &config.tls.key, SIGNER_TOKEN);
+        tokio::spawn(health::serve(core.clone(), credentials.clone(), listener, names, login, until_stopped()));
     }
     let listener = bind(config.listen).await?;
     confined.seal()?;
@@ -127,6 +129,7 @@ async fn serve(
     let marks = MarkFile::keep(&config.data_dir, &core)
         .map_err(|e| Failure::new(Exit::Software, format!("no thread for the guard's mark: {e}")))?;
     tokio::spawn(service::keep_archiving(Arc::clone(&core)));
+    tokio::spawn(service::follow_precautions(Arc::clone(&core)));
     let watch = config.bitcoind.as_ref().map(|bitcoind| Watch::start(&core, bitcoind)).transpose()?;
     let mut serving = std::pin::pin!(service::serve(Arc::clone(&core), listener, credentials, until_stopped()));
     let outcome = tokio::select! {

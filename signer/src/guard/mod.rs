@@ -75,7 +75,7 @@ pub use self::{
     postgres::{PostgresStore, schema},
     relocate::{Located, Relocation},
     store::{Archive, Changes, Commit, GuardStore, Name, Page, StoreError},
-    writer::found,
+    writer::{SeedOrigin, found, found_for},
 };
 use crate::rules::{
     archive::Section,

@@ -20,7 +20,12 @@ use super::{
 };
 use crate::{
     clock::now_ms,
-    rules::{channel::Point, node::NodeState},
+    rules::{
+        channel::Point,
+        node::NodeState,
+        notes::{CURRENT, Raised},
+        precautions,
+    },
 };
 
 /// How often to look for changes of other signers while there is nothing to commit. A stale leader can use the node key
@@ -283,7 +288,32 @@ pub fn found(
     node_id: Point,
     network: &str,
 ) -> Result<(), StoreError> {
-    match store.append(&first(&Sealer::new(key)?, &NodeState::new(node_id, network.to_owned()))?)? {
+    found_for(SeedOrigin::Existing, store, key, node_id, network)
+}
+
+/// Where the seed of a new guard's node comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SeedOrigin {
+    /// It has just been created, so it has no backup.
+    Created,
+    /// The operator has brought it, or it was in use before.
+    Existing,
+}
+
+/// Like [`found`], and notes if the seed lacks a backup.
+pub fn found_for(
+    origin: SeedOrigin,
+    store: &dyn GuardStore,
+    key: &Zeroizing<[u8; 32]>,
+    node_id: Point,
+    network: &str,
+) -> Result<(), StoreError> {
+    let mut records = vec![Record::Node(Arc::new(NodeState::new(node_id, network.to_owned())))];
+    if origin == SeedOrigin::Created {
+        let (bucket, notes) = precautions::seed_lacks_backup().alone(Raised(true), CURRENT);
+        records.push(Record::Orders(bucket, Arc::new(notes)));
+    }
+    match store.append(&begin(&Sealer::new(key)?, 0, 1, Mac::default(), &records, vec![])?)? {
         true => Ok(()),
         false => Err(StoreError::Unavailable("another node has just claimed it".into())),
     }

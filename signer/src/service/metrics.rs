@@ -17,7 +17,7 @@ use prometheus_client::{
     registry::Registry,
 };
 
-use super::alarms::Deadline;
+use super::{alarms::Deadline, ratios::Ratios};
 use crate::{
     guard::GuardMetrics,
     rules::{Rule, spending::budget::Allowance},
@@ -41,6 +41,7 @@ pub(super) struct Metrics {
     forwards_declined: Counter,
     limits: Family<LimitLabel, Gauge>,
     limits_used: Family<LimitLabel, Gauge>,
+    ratios: Ratios,
     daily_allowance: Gauge,
     spent_today: Gauge,
     daily_fees: Gauge,
@@ -216,6 +217,7 @@ impl Metrics {
         let [limits, limits_used] = [(); 2].map(|()| Family::<LimitLabel, Gauge>::default());
         registry.register("limit_sat", "Each limit on amounts", limits.clone());
         registry.register("limit_used_sat", "How much of that limit is in use", limits_used.clone());
+        let ratios = Ratios::new(&mut registry);
         let daily = "Amount that may be spent each day without an operator's order";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
@@ -263,6 +265,7 @@ impl Metrics {
             forwards_declined,
             limits,
             limits_used,
+            ratios,
             daily_allowance,
             spent_today,
             daily_fees,
@@ -347,6 +350,7 @@ impl Metrics {
                 family.get_or_create(&LimitLabel { limit: name.clone() }).set(sat.try_into().unwrap_or(i64::MAX));
             }
         }
+        self.ratios.sample(now, &self.watch);
         self.deadlines.clear();
         for (&what, deadline) in &now.deadlines {
             self.deadlines.get_or_create(&DeadlineLabel { what }).set(deadline.blocks);

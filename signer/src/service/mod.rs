@@ -3,12 +3,14 @@
 //! [`table`] lists every call. Each follows the same [`sequence`]: parse, decide, make durable, sign, answer. To add one,
 //! add it to `signer.proto` and to the table, and write its function in [`calls`].
 //!
-//! - [`signer`]: the state that all calls share; [`channels`], [`leader`], [`readiness`], [`metrics`], [`setup`]: its parts;
+//! - [`signer`]: the state that all calls share; [`channels`], [`leader`], [`readiness`], [`metrics`], [`ratios`], [`setup`]: its
+//!   parts;
 //! - [`onchain`]: tells the rules who owns a transaction's inputs and outputs;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work; [`rehearsal`]: paces the dry runs;
 //! - [`self_restart`]: ends the process if only a new one can mend a fault;
 //! - [`alarms`]: warns operators of losses that no rule can prevent; [`growth`]: measures what fills up;
+//! - [`precautions`]: reports what a new node lacks before it takes money;
 //! - [`restored`]: learns from the peers whether the guard is an old copy;
 //! - [`watch`]: with a bitcoind of its own, the signer [`follow`]s the chain and is its own watchtower.
 
@@ -24,6 +26,8 @@ mod leader;
 mod method;
 mod metrics;
 mod onchain;
+mod precautions;
+mod ratios;
 mod readiness;
 mod rehearsal;
 mod restored;
@@ -43,6 +47,7 @@ mod tests;
 pub(crate) use self::channels::recorded_parameters;
 pub use self::{
     archiving::keep_archiving,
+    precautions::follow_precautions,
     self_restart::SelfRestart,
     server::serve,
     signer::{SignerCore, StartError},

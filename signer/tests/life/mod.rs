@@ -7,6 +7,7 @@ mod import;
 mod look;
 mod loss;
 mod moves;
+mod new_node;
 mod recover;
 mod rewrap;
 mod secrets;

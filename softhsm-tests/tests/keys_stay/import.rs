@@ -74,6 +74,7 @@ fn imported(folder: &Path, name: &str, network: Network, origin: &[&str], expect
     };
     let mut args =
         vec!["import".to_owned(), "--config".into(), config.clone(), "--expect-node-id".into(), expect.into()];
+    args.extend(["--without-roles", "--without-watchtower"].map(String::from));
     args.extend(origin.iter().map(|word| place(word)));
     let signer = Programs::find()?.signer;
     let printed = Launch::new(&signer, args).run().context("import")?;

@@ -10,9 +10,11 @@
 //! the successor of `sharks`, whose biased coefficients it has fixed. Besides, a SLIP-39 share has no signature, so
 //! nobody could check one alone.
 //!
-//! - [`share`]: one share; [`text`]: the lines in which it is stored and printed.
+//! - [`share`]: one share; [`text`]: the lines in which it is stored and printed;
+//! - [`status`]: how the signer learns of a backup.
 
 mod share;
+mod status;
 mod text;
 
 use std::collections::BTreeMap;
@@ -27,6 +29,7 @@ use zeroize::Zeroizing;
 
 pub use self::{
     share::{Common, Share, ShareError},
+    status::BackupStatus,
     text::TextError,
 };
 use crate::{

@@ -88,6 +88,8 @@ impl<'a> Call<'a> {
                 loss: worst_day.loss,
                 on_top_of_worst_day: worst_day.on_top_of_worst_day().unwrap_or_default(),
                 limits: signer.limits(),
+                seed_lacks_backup: signer.seed_lacks_backup(),
+                reserve_lacks_funds: signer.reserve_lacks_funds(),
             })
         })
     }

@@ -1,0 +1,113 @@
+//! Reports the [precautions] that a new node still lacks, and notes in the guard when the operator has taken one.
+
+use std::{sync::Arc, time::Duration};
+
+use holdfast_ops::outage::Outage;
+use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error};
+use tokio::{task, time};
+
+use super::signer::SignerCore;
+use crate::{
+    rules::{
+        notes::{CURRENT, Raised},
+        precautions,
+    },
+    seed::backup::BackupStatus,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns once there is nothing left to note.
+pub async fn follow_precautions(core: Arc<SignerCore>) {
+    let outage = Outage::default();
+    loop {
+        let core = Arc::clone(&core);
+        match task::spawn_blocking(move || core.note_precautions()).await {
+            Ok(Ok(true)) | Err(_) => return,
+            Ok(Err(error)) if outage.failed() => {
+                tracing::warn!(%error, "cannot note yet that the seed has a backup, or that the reserve has coins");
+            }
+            Ok(_) => {}
+        }
+        time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl SignerCore {
+    pub(super) fn seed_lacks_backup(&self) -> bool {
+        self.guard.look(|draft| precautions::seed_lacks_backup().is_raised(draft))
+    }
+
+    pub(super) fn reserve_lacks_funds(&self) -> bool {
+        self.awaits_reserve() && self.guard.channel_count() == 0
+    }
+
+    /// Returns whether the node has taken all precautions.
+    pub(super) fn note_precautions(&self) -> Result<bool, Error> {
+        // A guard that has lost commits records nothing.
+        if self.guard.impairment().is_some() {
+            return Ok(false);
+        }
+        self.note_backup()?;
+        if self.awaits_reserve() && self.metrics.watch.reserve.get().unsigned_abs() >= FIRST_RESERVE_SAT {
+            self.guard.decide(|draft| {
+                precautions::reserve_was_funded().set(draft, Raised(true), CURRENT);
+                Ok(())
+            })?;
+        }
+        Ok(!self.seed_lacks_backup() && !self.awaits_reserve())
+    }
+
+    fn note_backup(&self) -> Result<(), Error> {
+        let Some(data_dir) = &self.data_dir else { return Ok(()) };
+        match (BackupStatus::read(data_dir), self.seed_lacks_backup()) {
+            (Some(BackupStatus::Done), true) => self.guard.decide(|draft| {
+                precautions::seed_lacks_backup().remove(draft);
+                Ok(())
+            }),
+            (Some(BackupStatus::Missing), false) => {
+                // The backup was made at another signer. If this fails, `reserve address` only warns in vain.
+                let _ = BackupStatus::Done.write(data_dir);
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn awaits_reserve(&self) -> bool {
+        self.metrics.watch.configured.get() > 0
+            && !self.guard.look(|draft| precautions::reserve_was_funded().is_raised(draft))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bitcoin::Network;
+
+    use super::*;
+    use crate::{
+        custody::SeedOnly,
+        guard::{EmbeddedStore, GuardStore},
+        rules::RulesConfig,
+    };
+
+    #[test]
+    fn a_first_channel_waits_until_the_reserve_has_held_enough_once() {
+        let store: Arc<dyn GuardStore> = Arc::new(EmbeddedStore::in_memory().unwrap());
+        let start = |has_watchtower| {
+            let custody = Arc::new(SeedOnly::new("file", &[1; 32].into()).unwrap());
+            let core = SignerCore::new(custody, Network::Bitcoin, Arc::clone(&store), RulesConfig::default());
+            core.unwrap().with_watchtower(has_watchtower)
+        };
+        assert!(!start(false).reserve_lacks_funds());
+
+        let core = start(true);
+        for (sat, lacks) in [(0, true), (299_999, true), (300_000, false), (0, false)] {
+            core.metrics.watch.reserve.set(sat);
+            assert_eq!((core.note_precautions(), core.reserve_lacks_funds()), (Ok(!lacks), lacks), "{sat}");
+        }
+        drop(core);
+        // For minutes after a start, the signer does not know its reserve.
+        assert!(!start(true).reserve_lacks_funds());
+    }
+}
