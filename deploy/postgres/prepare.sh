@@ -179,8 +179,15 @@ list=$(printf '"%s", ' "${hosts[@]:0:data_machines}")
   echo "user = \"$login\""
   echo 'password_file = "postgres.password"'
   echo 'ca_file = "postgres-ca.pem"'
-  # With two data machines, the node goes on with one copy and warns. The guard never does.
-  [[ $data_machines -eq 2 && $purpose == node ]] || echo 'copies = "standby"'
+  # With two data machines, the node may go on with one copy. The guard never does.
+  if [[ $data_machines -eq 2 && $purpose == node ]]; then
+    echo '# A new node on bitcoin needs one of these lines. While a data machine is down, payments either wait,'
+    echo '# copies = "standby"'
+    echo '# or go on with one copy and an alert, so that the loss of the other machine closes channels:'
+    echo '# copies = "one"'
+  else
+    echo 'copies = "standby"'
+  fi
 } >"$out/clients/postgres.toml"
 
 for i in 0 1 2; do echo "copy $out/${names[i]} to ${hosts[i]}, and run there as root: setup.sh ${names[i]}"; done

@@ -26,10 +26,11 @@ use holdfast_net::Instance;
 use holdfast_ops::{
     exit::Exit,
     log,
-    login::{Login, NODE_TOKEN},
+    login::Login,
     manual::ManualCommand,
     service::{self, Signals},
     telemetry::{self, LogFormat},
+    token_files::NODE_TOKEN,
 };
 use holdfast_proto::{
     identity::Role,
@@ -289,6 +290,7 @@ impl From<ReplicaError> for Failure {
         let exit = match error {
             E::Tls(ref error) => error.service_exit(),
             E::WrongChain(_) | E::Bitcoind(_) | E::SignerNetwork { .. } => Exit::Config,
+            E::Choice(_) => Exit::Config,
             E::Store(StoreError::OtherNode { .. } | StoreError::SchemaTooNew { .. }) => Exit::Config,
             E::Store(StoreError::Encoding { .. }) => Exit::Config,
             // Restarts would let a replica with an old copy take over as soon as the leader pauses.

@@ -65,6 +65,11 @@ impl Roles {
         Self { unlisted: OperatorRole::Admin, roles: BTreeMap::new(), screeners: BTreeSet::new() }
     }
 
+    /// The roles of a node whose database may have lost the table.
+    pub fn all_readers() -> Self {
+        Self { unlisted: OperatorRole::Read, ..Self::all_admins() }
+    }
+
     pub fn role_of(&self, name: &str) -> OperatorRole {
         self.roles.get(name).copied().unwrap_or(self.unlisted)
     }
@@ -138,7 +143,15 @@ impl Operators {
             Role::Operator => match self.with_roles(|roles| roles.role_of(&caller.name)) {
                 Some(has) if has >= needed => Ok(()),
                 Some(has) => {
-                    let why = format!("{what} needs the role {needed}, and operator {} has {has}", caller.name);
+                    let name = &caller.name;
+                    let mut why = format!("{what} needs the role {needed}, and operator {name} has {has}");
+                    if self.with_roles(|roles| *roles == Roles::all_readers()) == Some(true) {
+                        why += &format!(
+                            ". No operator has a role of their own, perhaps because the database has lost them: add \
+                             the table `[operators]` with `roles = {{ \"{name}\" = \"admin\" }}` and your other \
+                             operators to each replica's configuration, and restart the replicas"
+                        );
+                    }
                     Err(Error::refused("identity", why))
                 }
                 None if needed <= OperatorRole::Read => Ok(()),
@@ -242,6 +255,19 @@ mod tests {
         assert_eq!(Vec::from_iter(spending.spenders()), ["ann", "payroll"]);
         let open = table("unlisted = \"read\"\n[roles]\nlost = \"none\"").unwrap();
         assert_eq!((open.role_of("anybody"), open.role_of("lost")), (OperatorRole::Read, OperatorRole::None));
+    }
+
+    #[test]
+    fn after_a_loss_of_the_roles_the_refusal_has_a_table_that_ends_it() {
+        let (operators, ann) = (Operators::new(Some(Roles::all_readers())), caller(Role::Operator, "ann.b"));
+        for (method, needed) in holdfast_proto::roles::CALLS {
+            assert_eq!(operators.authorise(&ann, method).is_ok(), *needed <= OperatorRole::Read, "{method}");
+        }
+        let why = operators.authorise(&ann, "AcceptDatabaseLoss").unwrap_err().to_string();
+        let quoted: Vec<_> = why.split('`').collect();
+        assert_eq!(quoted[1], "[operators]");
+        operators.adopt(table(quoted[3]).unwrap());
+        assert_eq!(operators.authorise(&ann, "AcceptDatabaseLoss"), Ok(()));
     }
 
     #[test]

@@ -11,6 +11,7 @@
 //! - [`gossip`]: the network graph, and finding routes in it.
 //! - [`gateways`]: the records that gateways share, such as budgets.
 //! - [`calls`]: code shared by all operator calls, such as idempotency keys.
+//! - [`precautions`]: keeps money away from a new node that could lose it.
 //! - [`restore`]: holds the node back if its database is an old copy.
 //! - [`quarantine`]: sets aside what has crashed the last leaders.
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
@@ -28,6 +29,7 @@ pub mod metrics;
 pub mod onchain;
 pub mod payments;
 pub mod peers;
+pub mod precautions;
 pub mod quarantine;
 pub mod restore;
 pub mod run;

@@ -59,7 +59,8 @@ impl Replica {
                 (keys, opened)
             }
         };
-        self.load_roles(&warm)?;
+        let assumes_admins = self.load_roles(&warm)?;
+        let was_emptied = loaded.manager.is_none() && term > 1;
         if let Some(mark) = warm.record(&LightningNode::mark_key()) {
             heartbeat.keep(mark);
         }
@@ -108,6 +109,9 @@ impl Replica {
             peers,
         };
         let assembled = Box::pin(LightningNode::assemble(parts, phases)).await?;
+        if assumes_admins && (was_emptied || assembled.node.restore().behind().is_some()) {
+            self.grant_only_reading();
+        }
         heartbeat.node.get_or_init(|| assembled.node.clone());
         if let Some(metrics) = self.metrics.get() {
             metrics.register(|registry| assembled.committer.register(registry));

@@ -2,6 +2,7 @@
 //!
 //! A leader with the table stores it. A replica without it follows the stored one while it stands by, and takes it from
 //! the loaded node when it leads. If none is stored, the node has never had roles, and every operator is an admin.
+//! But a database that is empty or held after an earlier leader may have lost the roles, so operators may then only read.
 
 use std::{convert::Infallible, time::Duration};
 
@@ -44,12 +45,24 @@ impl Replica {
         Ok(records.into_iter().find(|(name, _)| *name == key.key).map(|(_, record)| record))
     }
 
-    /// Settles the roles of a new leader that has none of its own.
-    pub(super) fn load_roles(&self, loaded: &Warm) -> Result<(), StoreError> {
-        if self.config.operators.is_none() {
-            self.adopt_roles(loaded.record(&LightningNode::roles_key()))?;
+    /// Settles the roles of a new leader that has none of its own. Returns whether it has only assumed that everybody is
+    /// an admin.
+    pub(super) fn load_roles(&self, loaded: &Warm) -> Result<bool, StoreError> {
+        if self.config.operators.is_some() {
+            return Ok(false);
         }
-        Ok(())
+        let record = loaded.record(&LightningNode::roles_key());
+        self.adopt_roles(record)?;
+        Ok(record.is_none() && self.operators.roles() == Some(Roles::all_admins()))
+    }
+
+    /// Replaces that assumption. The leader stores the result, so a restart does not bring the assumption back.
+    pub(super) fn grant_only_reading(&self) {
+        tracing::error!(
+            "operators may only read, because the database may have lost their roles: add the table [operators] to the \
+             configuration"
+        );
+        self.operators.adopt(Roles::all_readers());
     }
 
     /// No leader deletes the record. If it vanishes, the database has lost it, and the roles that we know still hold.

@@ -9,7 +9,7 @@
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
 //! - [`health`]: the listener for health checks; [`host`]: which requests it answers; [`login`]: who sees amounts there;
-//! - [`exit`]: exit codes;
+//! - [`token_files`]: where the tokens for that are; [`exit`]: exit codes;
 //! - [`manual`]: shell completions, man pages and the command line's reference page.
 
 pub mod connect;
@@ -33,5 +33,6 @@ pub mod strangers;
 #[cfg(feature = "logs")]
 pub mod telemetry;
 pub mod token_bucket;
+pub mod token_files;
 pub mod trace;
 pub mod trend;

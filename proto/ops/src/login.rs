@@ -4,7 +4,7 @@
 //! shows everything. On any other, it shows those figures only to a client with the token. Other clients still get the
 //! remaining metrics, which are enough for every alert.
 //!
-//! The token is in a file beside the program's TLS key. No setting names that file, so a release without logins accepts
+//! The token is in [a file](crate::token_files) beside the program's TLS key. No setting names that file, so a release without logins accepts
 //! the same configuration.
 
 use std::{io, net::SocketAddr, path::Path};
@@ -17,11 +17,6 @@ use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_input::file;
 use subtle::ConstantTimeEq;
 use zeroize::Zeroizing;
-
-/// The name of the file with the replicas' token.
-pub const NODE_TOKEN: &str = "node-health.token";
-/// The name of the file with the signers' token, which no replica may know.
-pub const SIGNER_TOKEN: &str = "signer-health.token";
 
 /// Nothing limits a client's attempts, so a shorter token could be guessed.
 const MIN_TOKEN_BYTES: usize = 16;
@@ -121,6 +116,7 @@ mod tests {
     use std::fs;
 
     use super::*;
+    use crate::token_files::NODE_TOKEN;
 
     const TOKEN: &str = "0123456789:abcdef";
 

@@ -5,9 +5,10 @@ use std::{path::Path, sync::Arc, time::Duration};
 use bitcoin::secp256k1::PublicKey;
 use holdfast_input::config::sources;
 use holdfast_ops::{
-    login::{Login, SIGNER_TOKEN},
+    login::Login,
     service::{report_ready, report_stopping, start_watchdog},
     telemetry::{self, LogFormat},
+    token_files::SIGNER_TOKEN,
 };
 use holdfast_proto::{identity::Role, tls::Credentials};
 use holdfast_signer::{

@@ -48,6 +48,33 @@ async fn a_replica_without_roles_uses_the_stored_ones_and_the_doctor_names_machi
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p8_a_replica_without_roles_grants_only_reading_after_its_database_is_lost() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
+    let (replica, _) = scene.leader().await?;
+    let with_roles = fs::read_to_string(replica.configuration())?;
+    let leads = async || Ok(Probe::when(replica.leads().await?, (), String::new));
+    replica.kill()?;
+    remove_table(replica.configuration(), "operators")?;
+    scene.postgres().lose_database().await?;
+
+    // At the second start, the database is no longer empty.
+    for _ in 0..2 {
+        replica.start().await?;
+        scene.wait_for("the replica to lead", PROMPT, &leads).await?;
+        scene.ok(&["balance"]);
+        let refused = scene.cli(&["database", "accept-loss", "--yes"]);
+        assert_eq!(refused.status.code(), Some(77), "{refused:?}");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("add the table `[operators]`"), "{refused:?}");
+        replica.kill()?;
+    }
+    fs::write(replica.configuration(), with_roles)?;
+    replica.start().await?;
+    scene.wait_for("the replica to lead", PROMPT, &leads).await?;
+    scene.ok(&["database", "accept-loss", "--yes"]);
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_replica_leads_while_its_original_is_down_and_then_hands_over() -> Result<()> {
     let scene = Scene::start(Deployment::builder().replicas(2).durable(false)).await?;
     let (original, copy) = (scene.leader().await?.0, scene.standby().await?);

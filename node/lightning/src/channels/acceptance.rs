@@ -7,6 +7,8 @@ pub use holdfast_model::Acceptance;
 use holdfast_proto::signer::v1::Loss;
 use lightning::types::features::ChannelTypeFeatures;
 
+use crate::precautions::Missing;
+
 /// A channel that a peer wants to open.
 #[derive(Clone, Debug)]
 pub struct ChannelRequest {
@@ -44,6 +46,7 @@ pub enum Refusal {
     Stranger,
     Avoided,
     Behind,
+    Unprepared(Missing),
     Unscreened,
     TakenId,
     ZeroConf,
@@ -118,7 +121,7 @@ impl Refusal {
         match self {
             Self::Kind => "only channels of the types static-remote-key and anchors are accepted".into(),
             Self::Stranger | Self::Avoided => "channels are accepted from known peers only".into(),
-            Self::Behind | Self::Unscreened => "this node takes no channels now".into(),
+            Self::Behind | Self::Unprepared(_) | Self::Unscreened => "this node takes no channels now".into(),
             Self::TakenId => "the temporary channel id is in use".into(),
             Self::ZeroConf => "channels that need no confirmation are accepted from trusted peers only".into(),
             Self::TooSmall { min_sat, .. } => format!("channels of less than {min_sat}sat are not accepted"),
@@ -145,6 +148,7 @@ impl fmt::Display for Refusal {
             Self::Kind => f.write_str("its type is neither static-remote-key nor anchors"),
             Self::Avoided => f.write_str("the peer is blocked, or in routing.avoid_nodes"),
             Self::Behind => f.write_str("the database has lost commits"),
+            Self::Unprepared(missing) => write!(f, "{missing}"),
             Self::Unscreened => f.write_str("no screener is connected, and channels.accept_unscreened is false"),
             Self::TakenId => f.write_str("its temporary id is that of another channel"),
             Self::Stranger => f.write_str("the peer is not in channels.allowed_peers"),

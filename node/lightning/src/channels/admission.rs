@@ -22,7 +22,7 @@ use super::{
     screeners::Requested,
     user_id,
 };
-use crate::{commit::queue::CommitLock, peers::gate::fee_rates};
+use crate::{commit::queue::CommitLock, peers::gate::fee_rates, precautions};
 
 impl ChannelEvents {
     pub(super) fn requested(&self, asked: Requested) {
@@ -90,7 +90,10 @@ impl ChannelEvents {
         let most = if has_anchors(request) { u16::MAX } else { fee_rates::HTLCS_WITHOUT_ANCHORS };
         let slots = self.acceptance.max_htlcs.min(most);
         let all_slots = slots.saturating_add(params.max_accepted_htlcs);
-        let fits = |confirmations| self.fits_bound(request, all_slots).map(|()| confirmations);
+        let fits = |confirmations| match precautions::missing_for_channel(&self.keys) {
+            Some(missing) => Err(Refusal::Unprepared(missing)),
+            None => self.fits_bound(request, all_slots).map(|()| confirmations),
+        };
         let confirmations = match decided.and_then(fits) {
             Ok(confirmations) => confirmations,
             Err(refusal) => {

@@ -37,6 +37,7 @@ use crate::{
         parse,
     },
     peers::must_be_another,
+    precautions,
     restore::{MAY_BE_LOST, may_be_done},
 };
 
@@ -102,6 +103,9 @@ impl Channels {
             channels.push(self.new_channel(wanted, user_id)?);
         }
         self.calls.must_sign()?;
+        if let Some(missing) = block_in_place(|| precautions::missing_for_channel(&self.keys)) {
+            return Err(missing.into());
+        }
         let rate = request.fee_rate_sat_per_vb.map(|rate| parse::fee_rate("fee_rate_sat_per_vb", rate)).transpose()?;
         let source =
             if request.external { Source::External } else { Source::Wallet { sat_per_kw: rate.map(sat_per_kw) } };

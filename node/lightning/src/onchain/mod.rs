@@ -38,6 +38,7 @@ use super::{
     channels::Channels,
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
     gateways::Gateways,
+    precautions,
     settled::Settled,
 };
 
@@ -82,6 +83,7 @@ impl Onchain {
 
     /// Returns the index of a new receive address once it is durable.
     async fn reveal_address(&self, form: Form, key: Option<Key>) -> Result<u32, Error> {
+        block_in_place(|| precautions::check_address(&self.channels.keys))?;
         // Every replica derives all addresses that were given out, and a restored wallet searches them in order.
         if self.addresses_left() == 0 {
             let why = format!(

@@ -1,9 +1,13 @@
 //! Judges the signers.
 
 use holdfast_doctor::{self as doctor, Check};
-use holdfast_proto::node::v1::{
-    Finding,
-    FindingSeverity::{Note, Outage, Risk},
+use holdfast_lightning::precautions::is_mainnet;
+use holdfast_proto::{
+    closing::FIRST_RESERVE_SAT,
+    node::v1::{
+        Finding,
+        FindingSeverity::{Note, Outage, Risk},
+    },
 };
 use holdfast_signer_client::{
     OneSigner,
@@ -43,6 +47,7 @@ pub(super) fn judge(signers: &[Answer<Info>], us: &str) -> Vec<Finding> {
     if let Some(info) = infos().find(|info| !info.paused_by.is_empty()) {
         all.push(PAUSED.found("signers", format!("{} has paused signing", info.paused_by)));
     }
+    all.extend(infos().next().into_iter().flat_map(of_new_node));
     let is_sealed = |signer: &&Answer<Info>| {
         signer.result.as_ref().is_ok_and(|info| info.setup.as_ref().is_some_and(|it| it.sealed))
     };
@@ -86,6 +91,19 @@ fn of_watchtower(tower: &Watchtower, subject: &str) -> Vec<Finding> {
     rows.into_iter().flatten().collect()
 }
 
+fn of_new_node(info: &Info) -> Vec<Finding> {
+    let mut all = Vec::new();
+    if info.seed_lacks_backup {
+        let check = if is_mainnet(info) { BACKUP } else { Check { severity: Note, ..BACKUP } };
+        all.push(check.found("signers", "nobody has backed up the seed"));
+    }
+    if info.reserve_lacks_funds && is_mainnet(info) {
+        let why = format!("the node gets no channel until the watchtower's reserve has held {FIRST_RESERVE_SAT}sat");
+        all.push(RESERVE.found("signers", why));
+    }
+    all
+}
+
 fn difference(one: &Info, other: &Info) -> Option<&'static str> {
     let rules = one.setup.as_ref().zip(other.setup.as_ref());
     let rows = [
@@ -107,6 +125,12 @@ const PAUSED: Check = Check {
     severity: Outage,
     risk: "payments wait, and HTLCs in flight have deadlines",
     remedy: "when the danger is over, run `holdfast signer resume`",
+};
+const BACKUP: Check = Check {
+    name: "seed-backup",
+    severity: Risk,
+    risk: "one lost disk or key would lose all money, so a node on bitcoin gives out no address, and gets no channel",
+    remedy: "run `holdfast-signer backup` on a signer",
 };
 const SINGLE: Check = Check {
     name: "signer-single",
@@ -232,6 +256,17 @@ mod tests {
             damage(&mut info);
             assert_eq!(found(vec![Ok(well()), Ok(info)]), check);
         }
+    }
+
+    #[test]
+    fn what_a_new_node_lacks_is_a_risk_only_on_bitcoin() {
+        let severities = |network: &str| {
+            let new = Info { network: network.into(), seed_lacks_backup: true, reserve_lacks_funds: true, ..well() };
+            let found = judge(&answers(vec![Ok(new.clone()), Ok(new)]), "us");
+            found.iter().map(|it| (it.check.clone(), it.severity())).collect::<Vec<_>>()
+        };
+        assert_eq!(severities("bitcoin"), [("seed-backup".into(), Risk), ("watchtower-reserve".into(), Risk)]);
+        assert_eq!(severities("signet"), [("seed-backup".into(), Note)]);
     }
 
     #[test]
