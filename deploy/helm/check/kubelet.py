@@ -11,7 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from container import Container
-from control_plane import CORE, Json, call, items
+from control_plane import CORE, Json, call, items, request
 from network import Network
 from system import Failure, demand, run, until
 
@@ -146,7 +146,10 @@ def read_volume(volume: Json) -> tuple[dict[str, bytes], int]:
         return {name: text.encode() for name, text in data.items()}, source["defaultMode"]
     files = {}
     for source in volume["projected"]["sources"]:
-        data = call("GET", f"{CORE}/secrets/{source['secret']['name']}")["data"]
+        path = f"{CORE}/secrets/{source['secret']['name']}"
+        if source["secret"].get("optional") and request("GET", path)[0] == 404:
+            continue
+        data = call("GET", path)["data"]
         for item in source["secret"].get("items", [{"key": key, "path": key} for key in data]):
             if item["key"] not in data:
                 raise Failure(f"the Secret {source['secret']['name']} lacks {item['key']}")

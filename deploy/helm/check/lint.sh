@@ -42,6 +42,17 @@ refuses operators 'set fronts.resources.requests.cpu' --set fronts.resources.req
 for key in image operatorSecret filesSecret; do refuses operators "set gateways.$key" "${gateways[@]}" --set "gateways.$key="; done
 refuses secrets "'/networkPolicy/gatewayClients/0'" --set-json 'networkPolicy.gatewayClients=[{}]'
 
+cnpg=postgres.cloudNativePG
+refuses operators 'needs backups' --set network=bitcoin
+refuses operators 'needs backups' --set "network=bitcoin,$cnpg.spec.plugins[0].name=other,$cnpg.spec.backup.retentionPolicy=30d"
+gives operators 'kind: Cluster' --set network=bitcoin --is-upgrade
+gives operators 'kind: Cluster' --set "network=bitcoin,$cnpg.withoutBackups=true"
+gives operators 'kind: Cluster' --set "network=bitcoin,$cnpg.spec.bootstrap.recovery.source=old"
+gives secrets 'name: it-health' --set network=bitcoin
+gives operators $'immediate: true\n  method: plugin\n  pluginConfiguration: {name: "barman"}' \
+  --set "network=bitcoin,$cnpg.spec.plugins[0].name=barman,$cnpg.spec.plugins[0].isWALArchiver=true"
+gives operators 'kind: ScheduledBackup' --set "network=bitcoin,$cnpg.spec.backup.volumeSnapshot.className=ours"
+
 gives operators 'dataDurability: required' --set postgres.cloudNativePG.spec.postgresql.synchronous.dataDurability=preferred
 gives operators 'number: 2' --set postgres.cloudNativePG.spec.postgresql.synchronous.number=2
 gives operators 'ports: [{port: 443}]' --set bitcoind.url=https://chain.example:443/

@@ -35,6 +35,11 @@ postgres:
     # More of the Cluster's spec, such as imageName, resources, and plugins for backups. If you set `bootstrap` to restore
     # a backup, give it the database and the user above as `database` and `owner`.
     spec: {}
+    # When to make a backup, if `spec` has a target: a plugin with isWALArchiver, or `backup`. The first field is the
+    # second. Leave it empty to schedule them yourself. Backups contain preimages, and a failing archive fills the disk.
+    backupSchedule: "0 0 2 * * *"
+    # Lets a new Cluster on bitcoin go without a target. If you then lose its disks, you must close all channels.
+    withoutBackups: false
 
 # All replicas share one certificate, and all fronts another. Either name two Secrets, or turn on certManager.
 tls:
@@ -143,7 +148,7 @@ networkPolicy:
   # Who may call the replicas' API, and who may call the gateways.
   clients: []
   gatewayClients: []
-  # Who may read the metrics and the status page, which shows balances without a login.
+  # Who may read the metrics and the status page. Amounts also need the token in the Secret RELEASE-health.
   monitoring: []
   # Port 53 only. If NodeLocal DNSCache answers on the address of the Service kube-dns, add that address.
   dns:

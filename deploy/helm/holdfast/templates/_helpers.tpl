@@ -27,3 +27,19 @@ app.kubernetes.io/component: {{ last . }}
 {{- end }}
 {{- end }}
 {{- end }}
+
+{{/* Takes a Cluster's spec. Prints how a ScheduledBackup reaches its target, or nothing if it has none. */}}
+{{- define "holdfast.backupMethod" -}}
+{{- $archiver := "" }}
+{{- range .plugins }}
+{{- if and .isWALArchiver (dig "enabled" true .) }}{{ $archiver = .name }}{{ end }}
+{{- end }}
+{{- if $archiver -}}
+method: plugin
+pluginConfiguration: {name: {{ quote $archiver }}}
+{{- else if dig "backup" "barmanObjectStore" "" . -}}
+method: barmanObjectStore
+{{- else if dig "backup" "volumeSnapshot" "" . -}}
+method: volumeSnapshot
+{{- end }}
+{{- end }}

@@ -45,5 +45,20 @@ spec:
   {{- $defaults := include "holdfast.clusterDefaults" $ | fromYaml }}
   {{- $demands := include "holdfast.clusterDemands" . | fromYaml }}
   {{- mergeOverwrite $defaults (deepCopy .cloudNativePG.spec) $demands | toYaml | nindent 2 }}
+{{- $method := include "holdfast.backupMethod" .cloudNativePG.spec }}
+{{- if and $method .cloudNativePG.backupSchedule }}
+---
+apiVersion: postgresql.cnpg.io/v1
+kind: ScheduledBackup
+metadata:
+  name: {{ $.Release.Name }}-postgres
+  labels: {{- include "holdfast.selector" (list $ "postgres") | nindent 4 }}
+spec:
+  cluster: {name: {{ $.Release.Name }}-postgres}
+  schedule: {{ quote .cloudNativePG.backupSchedule }}
+  # Archived WAL is useless without a first backup.
+  immediate: true
+  {{- $method | nindent 2 }}
+{{- end }}
 {{- end }}
 {{- end }}

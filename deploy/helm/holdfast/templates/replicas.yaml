@@ -63,6 +63,11 @@ spec:
               - secret:
                   name: {{ quote $postgres.passwordSecret }}
                   items: [{key: password, path: postgres.password}]
+              # Without this Secret, nobody can log in at the health listener, which then shows no amounts.
+              - secret:
+                  name: {{ .Release.Name }}-health
+                  optional: true
+                  items: [{key: node-health.token, path: node-health.token}]
               # Only this key: CloudNativePG keeps the authority's private key in the same Secret.
               - secret:
                   name: {{ quote $postgres.caSecret }}
