@@ -13,6 +13,7 @@ usage: upload.sh STACK BUCKET FOLDER
   FOLDER   holdfast-setup/aws. `holdfast init` writes these files there:
              ca.pem, and NAME.pem with NAME.key for two signer-*, one replica-* and one front-*
              signer.toml, node.toml and front.toml, which an existing stack may lack
+             node-health.token and signer-health.token, without which the metrics have no amounts
            You add these:
              holdfast_*.deb, holdfast-node_*.deb, holdfast-signer_*.deb, holdfast-front_*.deb
              rds-ca.pem, bitcoind.password
@@ -34,10 +35,12 @@ expect() {
   [ ${#found[@]} -eq "$1" ] || die 66 "$folder must have $1 of $2, and has ${#found[@]}: see --help"
 }
 
-# identity SECRET KEY_FILE: one secret holds certificate and key, so that no instance gets a pair that does not match.
+# identity SECRET KEY_FILE PROGRAM: one secret holds certificate and key, so that no instance gets a pair that does not
+# match. It also holds the token for the program's health listener, which only the same instances may know.
 identity() {
   [ -s "${2%.key}.pem" ] || die 66 "${2%.key}.pem is missing: put it beside its key"
   awk 1 "${2%.key}.pem" "$2" >"$work/secrets/$1"
+  [ ! -s "$folder/$3-health.token" ] || awk '{ print "health-token " $0; exit }' "$folder/$3-health.token" >>"$work/secrets/$1"
 }
 
 # parse PROGRAM: starts the packaged program with the settings that an instance would have, but without any file that
@@ -90,11 +93,11 @@ for name in signer.toml node.toml front.toml; do
 done
 
 expect 2 'signer-*.key'
-identity signer-1 "${found[0]}"
-identity signer-2 "${found[1]}"
+identity signer-1 "${found[0]}" signer
+identity signer-2 "${found[1]}" signer
 for role in replica front; do
   expect 1 "$role-*.key"
-  identity "$role" "${found[0]}"
+  identity "$role" "${found[0]}" "${role/replica/node}"
 done
 expect 1 bitcoind.password
 printf %s "$(cat "${found[0]}")" >"$work/secrets/bitcoind"

@@ -40,12 +40,15 @@ uploaded_secret() { [ -e "$1.version" ] && secret "$STACK/$1" --version-id "$(ca
 # private FILE: writes standard input to a file that only the program can read.
 private() { install -m 0600 -o "$program" -g "$program" /dev/stdin "$1"; }
 
-# certificate NAME: splits the secret of upload.sh into certificate and key.
+# certificate NAME: splits the secret of upload.sh into certificate, key, and the health listener's token.
 certificate() {
   local both key='/-BEGIN .*PRIVATE KEY-/,/-END .*PRIVATE KEY-/'
   both=$(uploaded_secret "$1")
-  printf '%s\n' "$both" | sed "${key}d" >/etc/holdfast/tls.pem
+  printf '%s\n' "$both" | sed "${key}d; /^health-token /d" >/etc/holdfast/tls.pem
   printf '%s\n' "$both" | sed -n "${key}p" | private /etc/holdfast/tls.key
+  if [[ $both == *$'\nhealth-token '* ]]; then
+    printf '%s\n' "$both" | sed -n 's/^health-token //p' | private "/etc/holdfast/${program#holdfast-}-health.token"
+  fi
 }
 
 # database_password SECRET FILE HOST DATABASE ROLE: writes the password to FILE, and follows its changes.

@@ -134,13 +134,16 @@ impl<'a> Cloud<'a> {
             ["machines.toml", "setup", "hosts", "data"].map(|name| folder.join(name)),
             [Port::lease()?, Port::lease()?],
         );
+        let cookie = around.bitcoind().cookie_file();
         let text = format!(
             "network = 'regtest'\nsigners = ['127.0.0.1']\nreplicas = 'replicas.test'\nfronts = 'fronts'\n\
-             [signer]\ndata_dir = {data:?}\nlisten = '{}'\nhealth_listen = '{}'\n\
+             machine_files = [{cookie:?}]\n[signer]\ndata_dir = {data:?}\nlisten = '{}'\nhealth_listen = '{}'\n\
+             bitcoind = {{ url = '{}', login_file = {cookie:?} }}\n\
              [node]\nhealth.listen = '0.0.0.0:9737'\n\
              [node.postgres]\nhost = '127.0.0.1'\nport = {}\ndatabase = {:?}\nuser = {:?}\npassword_file = {:?}\ntls = 'disable'\n{}",
             ports[0].address(),
             ports[1].address(),
+            around.bitcoind().url(),
             postgres.port(),
             postgres.database(),
             postgres.user(),
@@ -155,6 +158,7 @@ impl<'a> Cloud<'a> {
         let signer =
             |command| Launch::new(&programs.signer, [command, "--config", &format!("{out}/127.0.0.1/signer.toml")]);
         signer("init").run()?;
+        fs::write(setup.join("operator-admin/cli/pins"), signer("pins").run()?)?;
         let process = Process::new("signer", signer("run"), around.logs());
         process.start()?;
         Ok(Self {

@@ -44,9 +44,18 @@ fn renews_only_the_certificates(here: &Path) -> Result<()> {
     fs::remove_dir_all(here.join("init/out/authority/issued"))?;
     let arguments = INIT.split(' ').map(|word| word.replace("$HERE", &here.display().to_string()));
     Launch::new(Programs::find()?.cli, arguments).run()?;
-    for file in ["signer.toml", "node.toml", "cli.toml", "node/ca.pem", "signer/custody-file-passphrase"] {
+    for file in ["signer.toml", "cli.toml", "node/ca.pem", "signer/custody-file-passphrase"] {
         assert_eq!(fs::read_to_string(format!("{then}/{file}"))?, fs::read_to_string(format!("{now}/{file}"))?);
     }
+    let [before, after] = [&then, &now].map(|folder| replicas_settings(folder));
+    assert_eq!(before?, after?);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/cli/src/commands/init/test-install.sh");
     Launch::new(script, [then, now]).run().map(drop)
+}
+
+/// Leaves out the tables with the switches that today's replica ignores, and that `init` writes for a rollback.
+fn replicas_settings(folder: &str) -> Result<toml::Table> {
+    let mut settings: toml::Table = fs::read_to_string(format!("{folder}/node.toml"))?.parse()?;
+    settings.retain(|table, _| !["channels", "commits", "wallet"].contains(&table));
+    Ok(settings)
 }

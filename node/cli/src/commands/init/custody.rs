@@ -32,8 +32,10 @@ impl Description {
                     token.token,
                     token.pin_file.display()
                 ),
-                "run `sudo ./install.sh --no-keys`, `holdfast-signer qualify`, and then `holdfast-signer init`, with \
-                 `--identity sealed` if the token cannot be cloned"
+                "run `sudo ./install.sh --no-keys`, `holdfast-signer qualify`, and then `holdfast-signer init`. That makes a \
+                 choice for life: a node key that is born in a token can never leave it, so no backup in shares has it, and \
+                 the node cannot change its custody. With `--identity sealed`, the key derives from the seed instead: \
+                 choose that if the token cannot be cloned"
                     .into(),
             ],
             Some(CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_)) => vec![
@@ -67,6 +69,28 @@ impl Description {
             Some(CustodyConfig::AwsKms(_)) => vec![aws_role(), copy_seed],
             Some(CustodyConfig::AwsSecretsManager(_)) => vec![aws_role()],
         }
+    }
+
+    /// Lists what the operator must do and know before `install.sh` moves the seed. `old` names the earlier settings.
+    pub fn before_moving(&self, host: &str, old: &str) -> Vec<String> {
+        let access = match self.custody(host).ok().flatten() {
+            Some(CustodyConfig::Pkcs11(token)) => {
+                format!("prepare the token {}, with the PIN in {}", token.token, token.pin_file.display())
+            }
+            _ => "give the machine access to the new one".into(),
+        };
+        vec![
+            format!(
+                "the custody has changed, so the seed must move: {access}, and keep the old custody. A node key that was born \
+                 in a token cannot move"
+            ),
+            format!(
+                "without install.sh, move it with `holdfast-signer rewrap --in-place --from {old}.toml --to signer.toml`"
+            ),
+            format!(
+                "once the seed has moved, or if this signer has no keys yet, delete signer.old-* from {host}'s folder"
+            ),
+        ]
     }
 
     fn sealed_seed(&self, host: &str) -> String {

@@ -25,7 +25,8 @@ pub const MONITOR: &str = "monitor";
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Description {
-    version: Option<u32>,
+    /// Version 0.8 writes its protections only with `version = 2`. Here, that only shows that the node has roles.
+    pub version: Option<u32>,
     pub network: String,
     #[serde(default = "default_domain")]
     pub domain: String,
@@ -63,9 +64,9 @@ pub struct Description {
     /// The loss bound with which the node was set up. Adopted nodes and those from before version 0.6 have none.
     #[serde(skip)]
     pub first_bound_sat: Option<u64>,
-    /// Whether version 0.8 or a later one has set the node up.
+    /// Whether the node has had gateways with receipts since it was set up.
     #[serde(skip)]
-    pub is_since_0_8: bool,
+    pub began_with_receipts: bool,
 }
 
 #[derive(Debug, Deserialize)]
@@ -89,11 +90,6 @@ impl Description {
     /// Whether nothing has to be reachable from other machines.
     pub fn is_local(&self) -> bool {
         self.programs().into_iter().flat_map(|(_, hosts, _)| hosts).chain(&self.monitor).all(|host| host == "localhost")
-    }
-
-    /// Whether roles, approvers, the bound and the watchtower are on by default.
-    pub fn is_strict(&self) -> bool {
-        self.version == Some(2)
     }
 
     /// Each program's name, machines and keys.
@@ -135,6 +131,10 @@ impl Description {
 
     pub fn has_key(&self, program: &str, key: &str) -> bool {
         self.tables().iter().any(|(name, keys)| *name == program && keys.contains_key(key))
+    }
+
+    pub fn lacks_bitcoind(&self, program: &str) -> bool {
+        !self.is_hosted(program) && !self.has_key(program, "bitcoind")
     }
 
     /// Whether the replica's own machine gets a Postgres.
@@ -200,19 +200,20 @@ impl Config for Description {
         rpc_port(&self.network)?;
         self.check_names()?;
         self.check_platform()?;
-        let lacks_bitcoind = |program: &str| !self.is_hosted(program) && !self.has_key(program, "bitcoind");
         let is_single = matches!(&self.replicas, Machines::Each(replicas) if replicas.len() == 1);
-        let [has_postgres, has_guard] = [self.node.contains_key("postgres"), self.signer.contains_key("guard")];
+        // [database] leaves the choice of `copies` to the operator.
+        let has_postgres = self
+            .node
+            .get("postgres")
+            .and_then(Value::as_table)
+            .is_some_and(|postgres| postgres.keys().any(|key| key != "copies"));
+        let has_guard = self.signer.contains_key("guard");
         let is_shared = self.signer.get("guard").and_then(|guard| guard.get("backend")?.as_str()) == Some("postgres");
         let archives =
             self.database.as_ref().zip(self.guard.as_ref()).map(|(one, other)| [&one.archive, &other.archive]);
         let tables = self.tables();
         let problems = [
-            (!matches!(self.version, None | Some(1 | 2)), "version must be 1 or 2: a later one needs a newer holdfast"),
-            (
-                self.monitor.is_some() && !self.is_strict(),
-                "a monitor needs roles, or its key could spend: add `version = 2`",
-            ),
+            (!matches!(self.version, None | Some(1 | 2)), "this version needs a newer holdfast: remove the key"),
             (
                 self.monitor.is_none() && !self.alertmanagers.is_empty(),
                 "alertmanagers get nothing without a monitor: name one",
@@ -222,10 +223,6 @@ impl Config for Description {
                 "[gateway] does nothing without gateways: name some",
             ),
             (
-                self.is_strict() && !self.is_local() && lacks_bitcoind("signer"),
-                "the watchtower needs a bitcoind that no replica controls: add [signer.bitcoind]",
-            ),
-            (
                 archives.is_some_and(|[one, other]| one == other),
                 "[database] and [guard] have the same archive: give each its own",
             ),
@@ -233,7 +230,7 @@ impl Config for Description {
                 tables.iter().any(|(_, keys)| has_secret(keys)),
                 "a key holds a password, passphrase or PIN: put it into a file, and add `_file` to the key",
             ),
-            (lacks_bitcoind("node"), "the replicas need a bitcoind: add [[node.bitcoind]]"),
+            (self.lacks_bitcoind("node"), "the replicas need a bitcoind: add [[node.bitcoind]]"),
             (
                 self.has_local_database() && !is_single,
                 "several replicas share a database: add [database] or [node.postgres]",

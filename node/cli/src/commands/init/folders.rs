@@ -21,6 +21,7 @@ use super::{
     description::{Cluster, Description, GATEWAY, MONITOR},
     disk::{cannot_read, checksum, entries, put, read, read_optional, remove},
     keys::one_or_many,
+    moves,
     settings::visit_files,
     stale,
     steps::{DATABASE_PACKAGE, Step},
@@ -51,6 +52,7 @@ pub struct Folders<'a> {
     authority: &'a Authority<'a>,
     files: BTreeMap<PathBuf, Zeroizing<String>>,
     steps: Vec<Step>,
+    warnings: Vec<String>,
 }
 
 impl<'a> Folders<'a> {
@@ -59,7 +61,7 @@ impl<'a> Folders<'a> {
         authority: &'a Authority<'a>,
         postgres_scripts: &Path,
     ) -> Result<Self, Failure> {
-        let mut this = Self { description, authority, files: BTreeMap::new(), steps: Vec::new() };
+        let mut this = Self { description, authority, files: BTreeMap::new(), steps: Vec::new(), warnings: Vec::new() };
         let [database, guard] = [("node", &description.database), ("guard", &description.guard)]
             .map(|(purpose, cluster)| cluster.as_ref().map(|cluster| this.cluster(purpose, cluster, postgres_scripts)));
         let (database, guard) = (database.transpose()?, guard.transpose()?);
@@ -67,7 +69,7 @@ impl<'a> Folders<'a> {
         for (index, host) in description.installed_on("signer").iter().enumerate() {
             this.signer(host, guard.as_ref())?;
             this.mark(host, "creates-keys", index == 0);
-            this.mark(host, "creates-pins", description.is_strict());
+            this.add(host, "creates-pins", "");
         }
         for host in description.installed_on("node") {
             let settings =
@@ -94,6 +96,9 @@ impl<'a> Folders<'a> {
         if let Some(host) = &description.monitor {
             this.operator(host, "monitor", MONITOR, description.operator_settings())?;
             this.add(host, "monitor/prometheus.yml", &description.prometheus_settings());
+            for token in ["node", "signer"].into_iter().filter_map(|program| description.monitors_token(program)) {
+                this.copy(host, "monitor", &authority.secret(token)?)?;
+            }
         }
         for (index, name) in description.operators.iter().enumerate() {
             let host =
@@ -103,11 +108,16 @@ impl<'a> Folders<'a> {
         Ok(this)
     }
 
-    /// Returns the steps of the install, in their order.
-    pub fn write(mut self, out: &Path) -> Result<Vec<Step>, Failure> {
+    /// Returns the steps of the install in their order, and warnings.
+    pub fn write(mut self, out: &Path) -> Result<(Vec<Step>, Vec<String>), Failure> {
         let earlier: Vec<_> = entries(out)?.into_iter().filter(|folder| folder.join("install.sh").exists()).collect();
         let (known, rotations) = (self.known(&earlier)?, self.authority.rotations()?);
-        let steps = std::mem::take(&mut self.steps);
+        let mut steps = std::mem::take(&mut self.steps);
+        for step in steps.iter_mut().filter(|step| !step.is_database()) {
+            if let Some(settings) = self.files.get(&Path::new(&step.host).join("signer.toml")) {
+                step.moves_from = moves::keep_old_custody(&out.join(&step.host), settings)?;
+            }
+        }
         for Step { host, .. } in &steps {
             let records = [("install/known", known.as_str()), ("install/rotations", rotations.as_str())];
             for (name, content) in records.into_iter().chain(PARTS).chain([("install.sh", INSTALL)]) {
@@ -140,7 +150,7 @@ impl<'a> Folders<'a> {
             };
             put(&out.join(file), content, mode)?;
         }
-        Ok(steps)
+        Ok((steps, self.warnings))
     }
 
     /// The checksums of the configurations and certificates that a release has written whose `install.sh` kept no records.
@@ -169,15 +179,21 @@ impl<'a> Folders<'a> {
         let passphrase = (!has_custody).then(|| self.authority.secret("passphrase")).transpose()?;
         let settings = description.signer_settings(host, guard, passphrase.as_deref());
         let mut settings = self.server(host, "signer", (Role::Signer, host), settings)?;
-        if description.is_strict() && !description.has_key("signer", "bitcoind") {
-            settings.insert("bitcoind".into(), self.shared_bitcoind(host)?.into());
+        if description.lacks_bitcoind("signer") {
+            let shared = if description.is_local() { self.shared_bitcoind(host)? } else { None };
+            match shared {
+                Some(bitcoind) => drop(settings.insert("bitcoind".into(), bitcoind.into())),
+                None => self.warnings.push(format!(
+                    "{host} is no watchtower, so it defends no channel while no replica leads: add [signer.bitcoind]"
+                )),
+            }
         }
         self.configuration(host, "signer", &settings, &["holdfast-signer"]);
         Ok(())
     }
 
-    /// On one machine, the watchtower uses the replica's first bitcoind.
-    fn shared_bitcoind(&mut self, host: &str) -> Result<Table, Failure> {
+    /// On one machine, the watchtower uses the replica's first bitcoind. Returns `None` if `init` has no login for it.
+    fn shared_bitcoind(&mut self, host: &str) -> Result<Option<Table>, Failure> {
         let Description { directory, machine_files, .. } = self.description;
         let node = self.description.own(host, "node");
         let first = node.get("bitcoind").and_then(|all| one_or_many(all).first());
@@ -192,17 +208,14 @@ impl<'a> Folders<'a> {
                 self.add(host, "signer/bitcoind-login", &login);
                 "signer/bitcoind-login"
             }
-            _ => {
-                return Err(Failure::new(Exit::Config, "the watchtower has no login at bitcoind")
-                    .hint("add [signer.bitcoind] with `url` and `login_file`"));
-            }
+            _ => return Ok(None),
         };
         let mut settings = Table::new();
         settings
             .extend(["url", "ca_file"].into_iter().filter_map(|key| Some((key.to_owned(), Value::from(text(key)?)))));
         self.copy_named(host, "signer", &mut settings)?;
         settings.insert("login_file".into(), login.into());
-        Ok(settings)
+        Ok(Some(settings))
     }
 
     /// Runs `prepare.sh`, and returns the settings for the cluster's clients.
@@ -265,6 +278,9 @@ impl<'a> Folders<'a> {
     ) -> Result<Table, Failure> {
         self.copy_named(host, program, &mut settings)?;
         settings.insert("tls".into(), self.certificate(host, program, identity)?.into());
+        if let Some(token) = self.description.health_token(host, program) {
+            self.copy(host, program, &self.authority.secret(token)?)?;
+        }
         Ok(settings)
     }
 
@@ -317,7 +333,7 @@ impl<'a> Folders<'a> {
                 step.packages.sort_unstable();
                 step.packages.dedup();
             }
-            None => self.steps.push(Step { host: host.to_owned(), packages: packages.to_vec() }),
+            None => self.steps.push(Step { host: host.to_owned(), packages: packages.to_vec(), moves_from: None }),
         }
     }
 

@@ -2,6 +2,7 @@
 
 mod adopt;
 mod authority;
+mod choices;
 mod custody;
 mod description;
 mod disk;
@@ -9,6 +10,7 @@ mod folders;
 mod here;
 mod keys;
 mod logins;
+mod moves;
 mod operators;
 mod parsers;
 mod platform;
@@ -39,13 +41,15 @@ use crate::{failure::Failure, output::Output};
 const EXAMPLE: &str = include_str!("example.toml");
 /// The description that `init` writes itself, in its folder.
 const DESCRIPTION: &str = "machines.toml";
-/// Records the loss bound of a new node, for which `init` refuses doubtful rights, and limits channels and repayments.
+/// Records the loss bound of a new node, for which `init` refuses doubtful rights, and fixes the limit on repayments.
 /// Adopted nodes and those from before version 0.6 lack it, and only get a warning, so that their descriptions still
 /// install unchanged.
 const FIRST_BOUND: &str = "authority/first-bound";
-/// Records the version that has set the node up. Adopted nodes and those from before version 0.8 lack it, and get no key
-/// that their replicas may not know.
-const FIRST_VERSION: &str = "authority/first-version";
+/// Exists once `init` has given the node roles, so that they can no longer lock anybody out by surprise.
+const HAS_ROLES: &str = "authority/has-roles";
+/// Exists if the node has had gateways from its start, which then demand receipts. On any other node, that would make paid
+/// invoices look open, because the signers remember a payment only for 15 days.
+const RECEIPTS: &str = "authority/receipts";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -117,10 +121,15 @@ impl Init {
         let mut records = adopt::records(&self.adopt, &description)?;
         let is_new = self.adopt.is_empty() && !out.join("authority/ca.pem").exists();
         description.first_bound_sat = if is_new { Some(description.bound_sat()) } else { first_bound_sat(&out)? };
-        description.is_since_0_8 = is_new || out.join(FIRST_VERSION).exists();
-        if is_new {
-            records.push((FIRST_VERSION.to_owned(), format!("{}\n", env!("CARGO_PKG_VERSION"))));
+        if is_new && let Some(choice) = description.open_choice() {
+            return Err(Failure::new(Exit::Config, choice));
         }
+        description.began_with_receipts =
+            if is_new { !description.gateways.names().is_empty() } else { out.join(RECEIPTS).exists() };
+        if description.began_with_receipts {
+            records.push((RECEIPTS.to_owned(), String::new()));
+        }
+        let has_roles = is_new || description.version == Some(2) || out.join(HAS_ROLES).exists();
         let review = Review::of(&description);
         let mistakes = [description.custody_mistakes(is_new), description.login_mistakes(), review.mistakes.clone()];
         let (mistakes, rights) = (mistakes.concat(), description.doubtful_rights());
@@ -138,9 +147,14 @@ impl Init {
         for (name, content) in records {
             disk::put(&out.join(name), &content, 0o600)?;
         }
+        // Not earlier, because the operator must be able to edit a description that this run has written.
+        if !has_roles {
+            must_state_rights(&description, self.description.as_deref().unwrap_or(&own))?;
+        }
+        disk::put(&out.join(HAS_ROLES), "", 0o600)?;
         authority.rotate(&self.rotate)?;
         let folders = Folders::new(&description, &authority, &self.postgres_scripts);
-        let steps = folders.and_then(|folders| folders.write(&out)).map_err(|mut failure| {
+        let (steps, warnings) = folders.and_then(|folders| folders.write(&out)).map_err(|mut failure| {
             if !self.rotate.is_empty() {
                 failure.message += "; the rotation has begun, so leave out --rotate next time";
             }
@@ -154,6 +168,7 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
+        notes.extend(steps::before_money(&description));
         notes.extend(authority.expiry_note()?);
         if let Some(host) = description.signers.first() {
             notes.extend(
@@ -166,19 +181,28 @@ impl Init {
         if !uncapped.is_empty() {
             notes.push(format!("these operators may order payments without a cap: {}", uncapped.join(", ")));
         }
-        notes.extend(mistakes.iter().chain(&rights).map(|doubt| format!("warning: {doubt}")));
+        notes.extend(mistakes.iter().chain(&rights).chain(&warnings).map(|doubt| format!("warning: {doubt}")));
         notes.extend(authority.gateway_warning());
-        if !description.is_strict() {
-            notes.push(
-                "`version = 2` in the description turns on roles, approvers, the bound and the watchtower".into(),
-            );
-        } else if description.alertmanagers.is_empty() && description.kubernetes.is_none() {
+        if description.alertmanagers.is_empty() && description.kubernetes.is_none() {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
             notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
         }
         notes.extend(review.advice());
         Ok(steps::output(&description, &self.out, &steps, &notes))
     }
+}
+
+fn must_state_rights(description: &Description, file: &Path) -> Result<(), Failure> {
+    let lines = description.missing_rights();
+    if lines.is_empty() {
+        return Ok(());
+    }
+    let why = "this node has no roles yet, and guessed ones could lock out operators, or stop its gateways from paying";
+    Err(Failure::new(Exit::Config, why).hint(format!(
+        "set these keys in {}, and run init again:\n{}",
+        file.display(),
+        lines.join("\n")
+    )))
 }
 
 fn load(file: &Path) -> Result<Description, Failure> {

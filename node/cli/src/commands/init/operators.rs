@@ -46,23 +46,19 @@ impl Description {
             !is_meant && self.uncapped_at(host).contains(GATEWAY)
         };
         if self.signers.iter().any(lacks_cap) {
-            let remedy = if self.is_strict() {
-                "set a cap such as `gateway = 5000000` in [signer.daily_orders_sat]"
-            } else {
-                "add `version = 2`"
-            };
-            all.push(format!(
-                "the gateways may order payments without a cap, so a thief on their machines can take everything: \
-                 {remedy}. To accept that risk, set signer.daily_orders_sat.gateway to \"unlimited\""
-            ));
+            all.push(
+                "the gateways may order payments without a cap, so a thief on their machines can take everything: set a \
+                 cap such as `gateway = 5000000` in [signer.daily_orders_sat]. To accept that risk, set \
+                 signer.daily_orders_sat.gateway to \"unlimited\""
+                    .into(),
+            );
         }
         all
     }
 
     fn uncapped_at(&self, signer: &str) -> BTreeSet<String> {
         let settings = self.signer_settings(signer, None, None);
-        // Without the list, a signer takes the orders of every operator.
-        let approvers = named(&settings, "approvers").unwrap_or_else(|| self.names());
+        let approvers = named(&settings, "approvers").unwrap_or_default();
         let capped = named(&settings, "daily_orders_sat").unwrap_or_default();
         approvers.difference(&capped).map(|name| (*name).to_owned()).collect()
     }

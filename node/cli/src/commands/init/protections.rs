@@ -173,6 +173,7 @@ impl Change<'_> {
                 items(self.before).is_some_and(<[_]>::is_empty)
                     || !items(self.after).is_some_and(<[_]>::is_empty) && self.only_removes()
             }
+            ["commits", "move_history"] => self.after == Some(&true.into()),
             ["channels", "zero_conf_peers"] | ["operators", "screeners"] => self.only_removes(),
             ["routing", "avoid_nodes"] => is_subset(self.before, self.after),
             ["peers", "leave_backup"] => self.becomes_or_defaults_to(true),
@@ -311,6 +312,7 @@ mod tests {
             ("node", "channels.min_capacity_sat = 900000", "channels.min_capacity_sat = 100000"),
             ("node", "channels.accept_without_anchors = false", ""),
             ("node", "wallet.fund_from_withdrawal_change = false", ""),
+            ("node", "commits.move_history = true", ""),
             ("node", "channels.allowed_peers = ['02ab']", "channels.allowed_peers = []"),
             ("node", "routing.avoid_nodes = ['02ab']", ""),
             ("node", "peers.leave_backup = true", "peers.leave_backup = false"),

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, path::Path};
 
+use holdfast_ops::token_files::{NODE_TOKEN, SIGNER_TOKEN};
 use serde_json::json;
 use toml::{Table, Value, toml};
 
@@ -139,6 +140,9 @@ impl Description {
                 address => format!("127.0.0.1:{}", address.port()),
             };
             let mut job = json!({ "job_name": name, "sample_limit": 10_000 });
+            if let Some(token) = self.monitors_token(program) {
+                job["authorization"] = json!({ "credentials_file": token });
+            }
             match machines {
                 Machines::Each(hosts) if hosts.is_empty() => continue,
                 Machines::Each(hosts) => {
@@ -168,6 +172,22 @@ impl Description {
             "alerting": { "alertmanagers": [{ "static_configs": [{ "targets": self.alertmanagers }] }] },
         });
         format!("{settings:#}\n")
+    }
+
+    /// Returns the name of the file with the token that a program needs, because other machines reach its health listener.
+    pub fn health_token(&self, host: &str, program: &str) -> Option<&'static str> {
+        let (token, settings, key) = match program {
+            "node" => (NODE_TOKEN, self.node_settings(host, None), "health.listen"),
+            "signer" => (SIGNER_TOKEN, self.signer_settings(host, None, None), "health_listen"),
+            _ => return None,
+        };
+        let listen = find(&settings, key).and_then(|listen| listen.as_str()?.parse::<SocketAddr>().ok());
+        (self.is_hosted(program) || listen.is_some_and(|listen| !listen.ip().is_loopback())).then_some(token)
+    }
+
+    /// Returns the name of the file with the token that the monitor sends to a program, if a machine demands one.
+    pub fn monitors_token(&self, program: &str) -> Option<&'static str> {
+        self.names_of(program).iter().find_map(|host| self.health_token(host, program))
     }
 
     /// The description's keys for a program on one machine.

@@ -7,6 +7,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use holdfast_ops::token_files::{NODE_TOKEN, SIGNER_TOKEN};
 use toml::{Table, Value};
 
 use super::{
@@ -33,6 +34,7 @@ pub fn written_files(folder: &Path) -> Result<Vec<PathBuf>, Failure> {
     let mut names = Vec::from(FIXED.map(String::from));
     names.extend(GATEWAY_FILES.map(|name| format!("gateway/{name}")));
     for program in PROGRAMS {
+        names.extend([NODE_TOKEN, SIGNER_TOKEN].map(|token| format!("{program}/{token}")));
         let configuration = format!("{program}.toml");
         let mut settings: Table = read_optional(&folder.join(&configuration))?.parse().unwrap_or_default();
         names.extend([configuration, format!("{program}/pins")]);

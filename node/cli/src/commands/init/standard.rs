@@ -1,6 +1,7 @@
 //! The protections of the standard node. Every way to get a new node takes them from here.
 //!
-//! The programs' own defaults stay as older nodes need them, so a new protection belongs into this file.
+//! The programs have the safe limits and switches by themselves, but those of version 0.8 do not. So that a rollback keeps
+//! them, they are written too.
 
 use toml::{Table, Value, toml};
 
@@ -11,31 +12,34 @@ use super::{
 };
 
 const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
-const CHANNEL_PLACES: i64 = 32;
+pub const CHANNEL_PLACES: i64 = 32;
 /// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
 /// not start under an approval policy whose quorum has raised only the bound.
-const REPAID_BOUNDS: u64 = 4;
+pub const REPAID_BOUNDS: u64 = 4;
 
 impl Description {
     /// Returns the keys that protect a program, wherever it runs. The description's own keys go over them.
     pub fn protections(&self, program: &str) -> Table {
         match program {
-            _ if !self.is_strict() => Table::new(),
             "signer" => self.signer_protections(),
             "node" => {
                 let roles: Table =
                     self.names().into_iter().map(|name| (name.to_owned(), Value::from(self.role(name)))).collect();
-                let mut keys = toml! { operators = { unlisted = "none", roles = roles } };
-                if self.is_since_0_8 {
-                    merge(&mut keys, &toml! { wallet.fund_from_withdrawal_change = false });
-                    merge(&mut keys, &toml! { commits.move_history = true });
+                toml! {
+                    operators = { unlisted = "none", roles = roles }
+                    channels.accept_without_anchors = false
+                    commits.move_history = true
+                    wallet.fund_from_withdrawal_change = false
                 }
-                keys
             }
             "gateway" | "cli" => {
                 // The keys do not exist yet, so `install.sh` fills this file.
                 let pins = format!("{program}/pins");
-                toml! { pins = pins }
+                let mut keys = toml! { pins = pins };
+                if program == "gateway" && self.began_with_receipts {
+                    keys.insert("receipts".into(), true.into());
+                }
+                keys
             }
             _ => Table::new(),
         }

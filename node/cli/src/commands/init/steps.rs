@@ -2,6 +2,7 @@
 
 use std::path::Path;
 
+use holdfast_proto::closing::FIRST_RESERVE_SAT;
 use serde_json::json;
 
 use super::description::Description;
@@ -12,6 +13,8 @@ use crate::output::Output;
 pub struct Step {
     pub host: String,
     pub packages: Vec<&'static str>,
+    /// The name of the signer's old settings, if its seed must move to another custody.
+    pub moves_from: Option<String>,
 }
 
 impl Step {
@@ -24,6 +27,8 @@ impl Step {
         let has_programs = all.iter().any(|other| other.host == self.host && !other.is_database());
         let install = if self.is_database() && has_programs {
             "sudo ./install.sh --only-database"
+        } else if self.moves_from.is_some() {
+            "sudo ./install.sh --move-seed"
         } else if self.is_operator() {
             "./install.sh"
         } else {
@@ -41,11 +46,13 @@ impl Step {
         };
         if self.is_database() {
             vec![]
+        } else if let Some(old) = &self.moves_from {
+            description.before_moving(&self.host, old)
         } else if self.host == *first {
             description.before_creating_keys(first)
         } else if description.signers.contains(&self.host) {
             description.before_joining(&self.host, first)
-        } else if checks_pins && description.is_strict() {
+        } else if checks_pins {
             vec![format!("copy /etc/holdfast/pins.toml from {first} into the folder")]
         } else {
             vec![]
@@ -59,6 +66,21 @@ impl Step {
 
 pub const DATABASE_PACKAGE: &str = "holdfast-postgres";
 
+/// Returns the note about what a new node needs between its install and its first money.
+pub fn before_money(description: &Description) -> Option<String> {
+    let signer = description.host("signer", description.signers.first()?);
+    let mut note = format!(
+        "before a new node gets money, back up its seed on {signer}: sudo -u holdfast-signer holdfast-signer backup --help"
+    );
+    if description.network == "bitcoin" {
+        note += &format!(
+            ". It gives out no address until then. Its first channel also needs {FIRST_RESERVE_SAT}sat at the address that \
+             `holdfast-signer reserve address` prints"
+        );
+    }
+    Some(note)
+}
+
 pub fn output(description: &Description, folder: &Path, steps: &[Step], notes: &[String]) -> Output {
     let out = folder.display();
     let is_here = matches!(steps, [only] if only.host == "localhost");
@@ -71,11 +93,11 @@ pub fn output(description: &Description, folder: &Path, steps: &[Step], notes: &
     for step in steps {
         let commands = step.commands(steps);
         let preparations = step.preparations(description);
-        let once: String =
-            preparations.iter().flat_map(|what| [indent, "the first time, ", what.as_str(), "\n"]).collect();
+        let when = if step.moves_from.is_some() { "" } else { "the first time, " };
+        let once: String = preparations.iter().flat_map(|what| [indent, when, what.as_str(), "\n"]).collect();
         let [packages, install] = &commands;
         text += &if is_here {
-            format!("{once}next: sudo {out}/localhost/install.sh\n")
+            format!("{once}next: {}\n", install.replace("./", &format!("{out}/localhost/")))
         } else if once.is_empty() {
             format!("  {out}/{}: {packages} && {install}\n", step.host)
         } else {

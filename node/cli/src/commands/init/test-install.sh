@@ -114,12 +114,12 @@ a_certificate_of_your_own_stays() {
 }
 
 nothing_is_weakened_unless_you_say_so() {
-  sed -i '2a approvers = ["alice", "shop"]' /next/signer.toml
-  printf '[daily_orders_sat]\nshop = 50000\n[bitcoind]\nurl = "a:1"\n' >>/next/signer.toml
-  printf '[operators.roles]\nshop = "invoice"\n' >>/next/node.toml
-  renews
+  sed -i 's/^approvers.*/approvers = ["alice", "shop"]/; s/^url = .*/url = "a:1"/' /next/signer.toml
+  printf '[daily_orders_sat]\nshop = 50000\n' >>/next/signer.toml
+  sed -i '/operators.roles/a shop = "invoice"' /next/node.toml
+  renews --allow-weaker
   sha256sum ./*.toml /restarts >/sums
-  for edit in /^approvers/d s/alice/eve/ s/50000/400000/ /50000/d /a:1/d s/invoice/spend/ '/operators.roles/d; /invoice/d'; do
+  for edit in /^approvers/d s/alice/eve/ s/50000/400000/ /50000/d /a:1/d s/invoice/spend/ '/^.operators/,/^$/d'; do
     sed -i "$edit" /next/{signer,node}.toml
     refuses 'may weaken'
     cp {signer,node}.toml /next

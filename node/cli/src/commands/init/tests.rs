@@ -1,5 +1,7 @@
 //! The folders that descriptions give. The deployment test `operators::init` runs the real programs from them.
 
+mod defaults;
+
 use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use clap::Parser;
@@ -9,7 +11,7 @@ use tempfile::TempDir;
 use super::*;
 use crate::args::{Args, Command};
 
-const ONE_MACHINE: &str = "network = 'regtest'\nsigners = ['localhost']\nreplicas = ['localhost']\n\
+pub const ONE_MACHINE: &str = "network = 'regtest'\nsigners = ['localhost']\nreplicas = ['localhost']\n\
     [node.bitcoind]\nurl = '127.0.0.1:1'\nuser = 'us'\npassword_file = 'bitcoind.password'";
 
 pub fn init(folder: &TempDir, description: &str) -> Result<Output, Failure> {
@@ -18,7 +20,7 @@ pub fn init(folder: &TempDir, description: &str) -> Result<Output, Failure> {
 }
 
 /// `@` stands for the folder.
-fn run(folder: &TempDir, arguments: &str) -> Result<Output, Failure> {
+pub fn run(folder: &TempDir, arguments: &str) -> Result<Output, Failure> {
     fs::write(folder.path().join("bitcoind.password"), "hunter2").unwrap();
     fs::write(folder.path().join("watchtower.login"), "tower:hunter3").unwrap();
     let scripts = concat!(env!("CARGO_MANIFEST_DIR"), "/../../deploy/postgres");
@@ -64,6 +66,12 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
     assert_eq!(holders("../bitcoind.password"), "replica-a replica-a replica-b replica-b");
     assert_eq!(holders("../watchtower.login"), "signer-1 signer-2");
     assert_eq!(holders("authority/gateway/token.key"), "authority shop-1 shop-2");
+    assert_eq!(holders("authority/node-health.token"), "authority replica-a replica-b shop-1");
+    assert_eq!(holders("authority/signer-health.token"), "authority shop-1 signer-1 signer-2");
+    let monitor: serde_json::Value =
+        serde_json::from_str(&read(&folder, "shop-1.example/monitor/prometheus.yml")).unwrap();
+    let tokens = [0, 1, 2].map(|job| monitor["scrape_configs"][job]["authorization"]["credentials_file"].as_str());
+    assert_eq!(tokens, [Some("node-health.token"), Some("signer-health.token"), None]);
     assert_eq!(holders("authority/node-database/authority/ca.key"), "authority");
     assert!(
         holders("signer-1.example/signer/guard-postgres-password")
@@ -107,7 +115,7 @@ fn each_machine_gets_only_its_own_secrets_and_a_second_run_keeps_them() {
 }
 
 #[test]
-fn version_2_lets_only_admins_and_capped_gateways_spend() {
+fn only_admins_and_capped_gateways_may_spend() {
     let folder = tempfile::tempdir().unwrap();
     for (more, role, approvers) in [
         ("", "invoice", json!(["admin"])),
@@ -115,7 +123,7 @@ fn version_2_lets_only_admins_and_capped_gateways_spend() {
         ("[signer.daily_orders_sat]\ngateway = 'unlimited'", "spend", json!(["admin", "gateway"])),
         ("[signer.daily_orders_sat]\ngateway = 5", "spend", json!(["admin", "gateway"])),
     ] {
-        let top = "version = 2\ngateways = ['localhost']\nmonitor = 'localhost'\noperators = ['admin', 'books']";
+        let top = "gateways = ['localhost']\nmonitor = 'localhost'\noperators = ['admin', 'books']";
         init(&folder, &format!("{top}\n{ONE_MACHINE}\n[node.operators.roles]\nbooks = 'read'\n{more}")).unwrap();
         let signer = settings(&folder, "localhost/signer.toml");
         assert_eq!((&signer["operators"], &signer["approvers"]), (&json!(["admin"]), &approvers));
@@ -132,19 +140,18 @@ fn version_2_lets_only_admins_and_capped_gateways_spend() {
 
 #[test]
 fn a_gateway_without_a_cap_or_an_unknown_name_stops_a_new_node_and_warns_an_older_one() {
-    for (version, more, says) in [
-        (1, "", "add `version = 2`"),
-        (2, "[node.operators.roles]\ngateway = 'admin'", "set a cap"),
-        (2, "[node.operators.roles]\ngateway = 'spend'", "set a cap"),
-        (2, "[machine.localhost.signer]\napprovers = ['gateway']", "set a cap"),
-        (2, "[signer.daily_orders_sat]\ngatway = 5", "names `gatway`"),
-        (2, "[signer]\noperators = ['amdin']", "names `amdin`"),
-        (2, "[signer]\napprovers = ['Admin']", "names `Admin`"),
-        (2, "[node.operators.roles]\namdin = 'read'", "names `amdin`"),
-        (2, "[node.operators]\nscreeners = ['shop']", "names `shop`"),
+    for (more, says) in [
+        ("[node.operators.roles]\ngateway = 'admin'", "set a cap"),
+        ("[node.operators.roles]\ngateway = 'spend'", "set a cap"),
+        ("[machine.localhost.signer]\napprovers = ['gateway']", "set a cap"),
+        ("[signer.daily_orders_sat]\ngatway = 5", "names `gatway`"),
+        ("[signer]\noperators = ['amdin']", "names `amdin`"),
+        ("[signer]\napprovers = ['Admin']", "names `Admin`"),
+        ("[node.operators.roles]\namdin = 'read'", "names `amdin`"),
+        ("[node.operators]\nscreeners = ['shop']", "names `shop`"),
     ] {
         let folder = tempfile::tempdir().unwrap();
-        let doubtful = format!("version = {version}\ngateways = ['localhost']\n{ONE_MACHINE}\n{more}");
+        let doubtful = format!("gateways = ['localhost']\n{ONE_MACHINE}\n{more}");
         assert!(init(&folder, &doubtful).unwrap_err().message.contains(says), "{more}");
         assert!(!folder.path().join("out").exists());
         init(&folder, ONE_MACHINE).unwrap();
@@ -161,7 +168,7 @@ fn a_gateway_without_a_cap_or_an_unknown_name_stops_a_new_node_and_warns_an_olde
 #[test]
 fn the_summary_names_what_comes_on_top_of_the_bound_and_each_operator_without_a_cap() {
     let folder = tempfile::tempdir().unwrap();
-    let top = "version = 2\ngateways = ['localhost']\noperators = ['ann', 'ben', 'payroll']";
+    let top = "gateways = ['localhost']\noperators = ['ann', 'ben', 'payroll']";
     let signer = "rules.max_daily_loss_sat = '300'\ndaily_orders_sat = { gateway = 'unlimited', payroll = 5 }";
     let said = init(&folder, &format!("{top}\n{ONE_MACHINE}\n[signer]\n{signer}")).unwrap().text;
     assert!(said.contains("bound is 300sat") && said.contains("come on top"), "{said}");
@@ -170,10 +177,9 @@ fn the_summary_names_what_comes_on_top_of_the_bound_and_each_operator_without_a_
 }
 
 #[test]
-fn only_a_new_node_limits_channels_and_repayments() {
+fn a_node_without_a_first_bound_leaves_places_and_repayments_to_the_signer() {
     let folder = tempfile::tempdir().unwrap();
-    let description =
-        format!("version = 2\ngateways = ['localhost']\n{ONE_MACHINE}\n[signer]\ndaily_orders_sat.gateway = 7\n");
+    let description = format!("gateways = ['localhost']\n{ONE_MACHINE}\n[signer]\ndaily_orders_sat.gateway = 7\n");
     let rules = || settings(&folder, "localhost/signer.toml")["rules"].clone();
     let said = init(&folder, &description).unwrap().text;
     assert!(said.contains("11500000sat at a time, and 111500000sat in a day"), "{said}");
@@ -182,48 +188,15 @@ fn only_a_new_node_limits_channels_and_repayments() {
 
     // As version 0.5 has left the folder.
     fs::remove_file(folder.path().join("out").join(FIRST_BOUND)).unwrap();
-    assert!(init(&folder, &description).unwrap().text.contains("until you set rules.channel_places"));
+    assert!(init(&folder, &description).unwrap().text.contains("is 300472007sat"));
     assert_eq!(rules(), json!({ "max_daily_loss_sat": 25_000_000 }));
-}
-
-#[test]
-fn only_a_new_node_funds_no_channel_from_the_change_of_a_withdrawal() {
-    let folder = tempfile::tempdir().unwrap();
-    let wallet = |more: &str| {
-        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n{more}")).unwrap();
-        settings(&folder, "localhost/node.toml")["wallet"].clone()
-    };
-    let careful = json!({ "fund_from_withdrawal_change": false });
-    for _ in 0..2 {
-        assert_eq!(wallet(""), careful);
-    }
-    // As version 0.7 has left the folder.
-    fs::remove_file(folder.path().join("out").join(FIRST_VERSION)).unwrap();
-    for _ in 0..2 {
-        assert!(wallet("").is_null());
-    }
-    assert_eq!(wallet("[node.wallet]\nfund_from_withdrawal_change = false"), careful);
-}
-
-#[test]
-fn only_a_new_node_moves_its_history_without_being_asked() {
-    let folder = tempfile::tempdir().unwrap();
-    let moves = |more: &str| {
-        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n{more}")).unwrap();
-        settings(&folder, "localhost/node.toml")["commits"]["move_history"].as_bool()
-    };
-    assert_eq!(moves(""), Some(true));
-    // As version 0.7 has left the folder.
-    fs::remove_file(folder.path().join("out").join(FIRST_VERSION)).unwrap();
-    assert_eq!(moves(""), None);
-    assert_eq!(moves("[node.commits]\nmove_history = true"), Some(true));
 }
 
 #[test]
 fn a_higher_bound_loosens_no_other_rule() {
     let folder = tempfile::tempdir().unwrap();
     let rules = |lines: &str| {
-        init(&folder, &format!("version = 2\n{ONE_MACHINE}\n[signer.rules]\nchannel_places = 1\n{lines}")).unwrap();
+        init(&folder, &format!("{ONE_MACHINE}\n[signer.rules]\nchannel_places = 1\n{lines}")).unwrap();
         settings(&folder, "localhost/signer.toml")["rules"].clone()
     };
     for sat in [5, 50] {
@@ -237,11 +210,7 @@ fn a_higher_bound_loosens_no_other_rule() {
 fn a_gateways_approval_key_is_copied_into_its_folder() {
     let folder = tempfile::tempdir().unwrap();
     fs::write(folder.path().join("vote.key"), "the key").unwrap();
-    init(
-        &folder,
-        &format!("version = 2\ngateways = ['localhost']\n{ONE_MACHINE}\n[gateway]\napproval_key = 'vote.key'"),
-    )
-    .unwrap();
+    init(&folder, &format!("gateways = ['localhost']\n{ONE_MACHINE}\n[gateway]\napproval_key = 'vote.key'")).unwrap();
     let path = settings(&folder, "localhost/gateway.toml")["approval_key"].as_str().unwrap().to_owned();
     assert_eq!(read(&folder, &format!("localhost/{path}")), "the key");
 }
@@ -257,23 +226,6 @@ fn an_added_gateway_is_named_until_its_certificate_has_it() {
     assert!(text.contains("does not name new.example, 10.0.0.2, so") && text.contains("--rotate gateway"), "{text}");
     assert_eq!(read(&folder, "authority/gateway/tls.cert"), pinned);
     assert!(!run(&folder, "@/machines.toml --rotate gateway").unwrap().text.contains("--rotate gateway"));
-}
-
-#[test]
-fn only_a_new_node_declines_channels_without_anchors() {
-    let (folder, options) = (tempfile::tempdir().unwrap(), "--network regtest --bitcoind-cookie /cookie");
-    let declines = || settings(&folder, "localhost/node.toml")["channels"]["accept_without_anchors"] == false;
-    for _ in 0..2 {
-        assert!(run(&folder, options).unwrap().text.contains("1250000sat a day without"));
-        assert!(declines());
-    }
-    // As version 0.4 has left them.
-    for file in [DESCRIPTION, here::UNEDITED] {
-        let older = read(&folder, file).replace("[node.channels]\naccept_without_anchors = false\n", "");
-        fs::write(folder.path().join("out").join(file), older).unwrap();
-    }
-    run(&folder, options).unwrap();
-    assert!(!declines());
 }
 
 #[test]
@@ -295,14 +247,15 @@ fn options_never_replace_an_edited_description() {
     assert_eq!(read(&folder, DESCRIPTION), edited);
 }
 
-const TOKEN: &str =
+pub const TOKEN: &str =
     "backend = 'pkcs11'\npkcs11 = { module = 'p11.so', token = 'pkcs11:token=ours', pin_file = '/pin' }";
-const KMS: &str = "backend = 'aws-kms'\naws-kms = { key = 'alias/ours', account = '111122223333', timeout_ms = '9' }";
+pub const KMS: &str =
+    "backend = 'aws-kms'\naws-kms = { key = 'alias/ours', account = '111122223333', timeout_ms = '9' }";
 
 /// Describes two signers and a gateway, whose databases exist already.
-fn with_custody(custody: &str) -> String {
+pub fn with_custody(custody: &str) -> String {
     format!(
-        "version = 2\nnetwork = 'regtest'\nsigners = ['one', 'two']\nreplicas = ['node']\ngateways = ['shop']\n\
+        "network = 'regtest'\nsigners = ['one', 'two']\nreplicas = ['node']\ngateways = ['shop']\n\
          machine_files = ['/pin']\nnode.bitcoind = {{ url = 'a:1', cookie_file = '/cookie' }}\n\
          [signer]\ndata_dir = '/keys'\nbitcoind = {{ url = 'b:1', login_file = 'watchtower.login' }}\n\
          guard = {{ backend = 'postgres', postgres.host = 'guard' }}\n[signer.custody]\n{custody}"
@@ -336,7 +289,7 @@ fn the_steps_name_all_that_each_backend_needs() {
     let file = "backend = 'file'\nfile = { path = '/keys/seed.sealed', passphrase_file = '/pin' }";
     let elsewhere = file.replace("/keys/", "/usb/");
     for (custody, first, second) in [
-        (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin", "--identity sealed"], vec!["clone", seed]),
+        (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin", "can never leave it"], vec!["clone", seed]),
         (KMS, vec!["SignerRole", "InitRole"], vec!["SignerRole", seed]),
         (secret.as_str(), vec!["SignerRole", "InitRole"], vec!["SignerRole"]),
         (file, vec![], vec![seed]),
@@ -384,7 +337,7 @@ fn an_operator_installs_the_package_that_revokes_a_certificate() {
 #[test]
 fn a_second_run_keeps_the_pins_of_each_program_that_remains() {
     let folder = tempfile::tempdir().unwrap();
-    let description = format!("version = 2\noperators = ['ann', 'ben']\n{ONE_MACHINE}");
+    let description = format!("operators = ['ann', 'ben']\n{ONE_MACHINE}");
     let with_gateway = format!("gateways = ['localhost']\n{description}");
     init(&folder, &with_gateway).unwrap();
     let pins = ["localhost/cli/pins", "localhost/gateway/pins", "operator-ben/cli/pins", "operator-ben/pins.toml"];
@@ -405,7 +358,7 @@ fn a_second_run_removes_only_files_that_init_has_written() {
     init(&folder, &smaller).unwrap();
     let mut expected = files(&machine);
 
-    let more = "version = 2\noperators = ['ann']\ngateways = ['localhost']\nmonitor = 'localhost'";
+    let more = "operators = ['ann']\ngateways = ['localhost']\nmonitor = 'localhost'";
     init(&folder, &format!("{more}\n{ONE_MACHINE}\nca_file = 'out/authority/ca.pem'")).unwrap();
     for name in ["signer/seed.sealed", "signer/data/node_id", "gateway/revoked/shop", "cli/approval.key"] {
         disk::put(&machine.join(name), name, 0o600).unwrap();
@@ -581,10 +534,10 @@ fn an_expired_authority_is_named_costs_no_file_and_is_replaced_in_one_step() {
 fn adoption_keeps_each_machines_settings_and_the_authority() {
     let folder = tempfile::tempdir().unwrap();
     let ca = pki::init(&folder.path().join("pki"), "ours.example").unwrap().ca;
-    let node = include_str!("../../../../config/src/config.toml");
+    let node = format!("{}\n[operators.roles]\nalice = 'admin'", include_str!("../../../../config/src/config.toml"));
     let signer = format!("operators = ['alice']\n{}", include_str!("../../../../../signer/src/config.toml"));
     let other = node.replace("127.0.0.1:8332", "10.0.0.2:8332");
-    let by_hand = [("s/signer.toml", signer.as_str()), ("a/node.toml", node), ("b/node.toml", other.as_str())];
+    let by_hand = [("s/signer.toml", signer.as_str()), ("a/node.toml", node.as_str()), ("b/node.toml", other.as_str())];
     for (file, text) in by_hand {
         disk::put(&folder.path().join(file), text, 0o644).unwrap();
     }
@@ -621,7 +574,7 @@ fn a_description_that_cannot_work_is_refused_before_anything_is_written() {
         (format!("{EXAMPLE}[machine.'replica-a.example'.node.chanels]"), "has no key `chanels`"),
         (format!("{EXAMPLE}[machine.'replica-c.example'.node]"), "runs no `node`"),
         (without("\n[signer.bitcoind]", "\n[signer.rules]"), "the watchtower needs"),
-        (EXAMPLE.replace("version = 2", ""), "a monitor needs roles"),
+        (EXAMPLE.replace("version = 2", "version = 3"), "needs a newer holdfast"),
         (format!("operators = ['gateway']\n{EXAMPLE}"), "has the name"),
         (format!("{EXAMPLE}[node.other]\npassword = 'hunter2'"), "put it into a file"),
         (EXAMPLE.replace("archive/guard", "archive/node"), "same archive"),

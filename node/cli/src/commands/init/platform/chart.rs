@@ -1,5 +1,6 @@
 //! The folder `kubernetes`: values for the Helm chart, and a subfolder with the files of each Secret.
 
+use holdfast_ops::token_files::NODE_TOKEN;
 use holdfast_proto::identity::Role;
 use serde::Deserialize;
 use serde_json::json;
@@ -85,6 +86,7 @@ impl Platform for Chart {
     fn files(&self, description: &Description, authority: &Authority<'_>) -> Result<Files, Failure> {
         let trusted = authority.trusted()?;
         let mut files: Files = vec![("kubernetes/authority/ca.crt".into(), trusted.clone().into())];
+        files.push((format!("kubernetes/health/{NODE_TOKEN}"), read(&authority.secret(NODE_TOKEN)?)?));
         let mut identities = vec![
             ("replica", Role::Replica, group_name(&description.replicas)),
             ("front", Role::Front, group_name(&description.fronts)),

@@ -75,7 +75,6 @@ impl Description {
         let name = platform.name();
         let checked = first_problem(&[
             (self.aws.is_some() && self.kubernetes.is_some(), "a node has one platform: remove [aws] or [kubernetes]"),
-            (!self.is_strict(), "the node would have no protections: add `version = 2`"),
             (self.database.is_some(), "the platform connects the replicas to their database: remove [database]"),
             (!self.replicas.is_group(), "the replicas share a certificate: write `replicas = \"replicas\"`"),
             (!self.fronts.is_group(), "the fronts share a certificate: write `fronts = \"fronts\"`"),
@@ -94,7 +93,7 @@ impl Description {
         Ok(())
     }
 
-    fn names_of(&self, program: &str) -> &[String] {
+    pub fn names_of(&self, program: &str) -> &[String] {
         self.programs().into_iter().find(|one| one.0 == program).map(|one| one.1).unwrap_or_default()
     }
 

@@ -1,12 +1,13 @@
 //! The folder `aws`, which `deploy/aws/upload.sh` uploads for the CloudFormation stack.
 
+use holdfast_ops::token_files::{NODE_TOKEN, SIGNER_TOKEN};
 use holdfast_proto::identity::Role;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use toml::toml;
 
 use super::{Authority, Description, Failure, Files, Platform, credentials, first_problem, group_name, is_label};
-use crate::commands::init::settings::merge;
+use crate::commands::init::{disk::read, settings::merge};
 
 /// `upload.sh` recognises a folder from `init` by this line.
 const HEADER: &str = "# Written by `holdfast init`. Change its description rather than this file.";
@@ -89,6 +90,9 @@ impl Platform for Stack {
         for (file, role, name) in identities {
             let [certificate, key] = credentials(authority, role, name)?;
             files.extend([(format!("aws/{file}.pem"), certificate), (format!("aws/{file}.key"), key)]);
+        }
+        for token in [NODE_TOKEN, SIGNER_TOKEN] {
+            files.push((format!("aws/{token}"), read(&authority.secret(token)?)?));
         }
 
         let mut signer = description.hosted_settings(self, "signer");

@@ -20,7 +20,7 @@ fn written(description: &str) -> TempDir {
 /// Returns the settings of a program on a plain machine, without its addresses and paths.
 fn on_a_machine(more: &str, program: &str) -> Value {
     let folder = written(&format!(
-        "version = 2\nnetwork = 'signet'\noperators = ['alice', 'bob']\nsigners = ['localhost']\n\
+        "network = 'signet'\noperators = ['alice', 'bob']\nsigners = ['localhost']\n\
          replicas = ['localhost']\nnode.bitcoind = {{ url = 'a:1', cookie_file = '/cookie' }}\n{more}"
     ));
     let places = "network data_dir listen health_listen custody bitcoind tls postgres signer api health";
@@ -53,6 +53,9 @@ fn the_stack_gets_the_protections_of_a_machine_and_no_address() {
     let jobs = &monitor["scrape_configs"];
     assert_eq!(jobs[0]["ec2_sd_configs"][0]["filters"][0]["values"], json!(["holdfast-replica"]));
     assert_eq!(jobs[1]["static_configs"][0]["targets"][0], "signer-1.holdfast.holdfast.internal:9912");
+    for token in ["node-health.token", "signer-health.token"] {
+        assert_eq!(read(&folder, &format!("aws/{token}")), read(&folder, &format!("monitor.internal/monitor/{token}")));
+    }
     assert!(!folder.path().join("out/signer-1").exists());
 }
 
@@ -78,6 +81,8 @@ fn the_chart_gets_roles_and_pins_and_its_values_hold_no_secret() {
     let machine = on_a_machine("gateways = ['localhost']", "node");
     assert_eq!(without(config("replicas"), "alias channels"), without(machine, "channels"));
     assert_eq!(config("replicas")["operators"]["roles"]["gateway"], "invoice");
+    assert!(!text.contains(&read(&folder, "kubernetes/health/node-health.token")));
+    assert_eq!(config("gateways")["receipts"], true);
     assert_eq!(config("gateways")["pins"], "/run/gateway/pins.toml");
     assert_eq!(config("gateways")["webhooks"]["shop"]["secret_file"], "/run/gateway/webhooks-shop-secret");
     assert_eq!(read(&folder, "kubernetes/gateway-files/webhooks-shop-secret"), "whsec_c2hvcA==");
@@ -88,7 +93,6 @@ fn the_chart_gets_roles_and_pins_and_its_values_hold_no_secret() {
 #[test]
 fn a_description_that_the_platform_cannot_run_is_refused() {
     for (description, says) in [
-        (AWS.replace("version = 2", ""), "add `version = 2`"),
         (AWS.replace(", \"signer-2\"", ""), "there are two signers"),
         (AWS.replace("\"replicas\"", "['a', 'b']"), "the replicas share a certificate"),
         (AWS.replace("\"holdfast\"", "'My Node'"), "lower-case letters"),

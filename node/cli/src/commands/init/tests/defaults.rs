@@ -1,0 +1,145 @@
+//! What a node gets without asking, what it must choose, and what an existing node keeps.
+
+use std::fs;
+
+use super::*;
+
+const GATEWAYS: &str = "gateways = ['localhost']";
+
+/// Returns a folder as version 0.8 has left it for a description without `version`.
+fn without_roles(description: &str) -> TempDir {
+    let folder = tempfile::tempdir().unwrap();
+    init(&folder, description).unwrap();
+    for record in [HAS_ROLES, RECEIPTS] {
+        disk::remove(&folder.path().join("out").join(record)).unwrap();
+    }
+    folder
+}
+
+/// Returns the lines that a refusal asks for.
+fn lines_of(failure: Failure) -> String {
+    failure.hint.unwrap().split_once('\n').unwrap().1.to_owned()
+}
+
+#[test]
+fn the_version_makes_no_difference_and_a_rollback_keeps_the_safe_values() {
+    let written = ["", "version = 1", "version = 2"].map(|version| {
+        let folder = tempfile::tempdir().unwrap();
+        init(&folder, &format!("{version}\n{GATEWAYS}\n{ONE_MACHINE}")).unwrap();
+        ["signer", "node", "gateway", "cli"].map(|program| settings(&folder, &format!("localhost/{program}.toml")))
+    });
+    assert!(written.iter().all(|files| *files == written[0]));
+    let [signer, node, gateway, cli] = &written[0];
+    let rules = json!({ "max_daily_loss_sat": 25_000_000, "daily_repayments_sat": 100_000_000, "channel_places": 32 });
+    assert!(signer["rules"] == rules && signer["bitcoind"].is_object());
+    assert!(node["commits"]["move_history"] == true && node["operators"]["unlisted"] == "none");
+    assert!(
+        node["channels"]["accept_without_anchors"] == false && node["wallet"]["fund_from_withdrawal_change"] == false
+    );
+    assert!(gateway["receipts"] == true && gateway["pins"].is_string() && cli["pins"].is_string());
+
+    let folder = tempfile::tempdir().unwrap();
+    run(&folder, "--network regtest --bitcoind-cookie /cookie").unwrap();
+    assert!(read(&folder, DESCRIPTION).contains("\nversion = 2\n") && EXAMPLE.contains("\nversion = 2\n"));
+}
+
+#[test]
+fn receipts_never_begin_by_themselves_on_an_existing_node() {
+    let receipts = |folder: &TempDir, more: &str| {
+        init(folder, &format!("version = 2\n{GATEWAYS}\n{more}\n{ONE_MACHINE}")).unwrap();
+        settings(folder, "localhost/gateway.toml")["receipts"].as_bool()
+    };
+    let new = tempfile::tempdir().unwrap();
+    assert_eq!(["", "", "gateway.receipts = false"].map(|more| receipts(&new, more)), [true, true, false].map(Some));
+
+    let gets_gateways_later = tempfile::tempdir().unwrap();
+    init(&gets_gateways_later, ONE_MACHINE).unwrap();
+    for existing in [gets_gateways_later, without_roles(&format!("{GATEWAYS}\n{ONE_MACHINE}"))] {
+        assert_eq!(["", "", "gateway.receipts = true"].map(|more| receipts(&existing, more)), [None, None, Some(true)]);
+    }
+}
+
+#[test]
+fn an_existing_node_without_roles_stops_with_the_lines_that_keep_everybodys_rights() {
+    let description = format!("{GATEWAYS}\n{ONE_MACHINE}");
+    let folder = without_roles(&description);
+    fs::write(folder.path().join("out/localhost/node.toml"), "# as before").unwrap();
+    let lines = lines_of(init(&folder, &description).unwrap_err());
+    assert_eq!(lines_of(init(&folder, &description).unwrap_err()), lines);
+    assert_eq!(read(&folder, "localhost/node.toml"), "# as before");
+
+    init(&folder, &format!("{lines}\n{description}")).unwrap();
+    let roles = &settings(&folder, "localhost/node.toml")["operators"]["roles"];
+    assert_eq!(roles, &json!({ "admin": "admin", "gateway": "spend" }));
+
+    let open = format!("{ONE_MACHINE}\n[node.operators]\nunlisted = 'admin'");
+    assert!(lines_of(init(&without_roles(&open), &open).unwrap_err()).contains("signer.approvers = "));
+}
+
+#[test]
+fn an_adopted_node_must_state_its_rights_and_needs_no_other_choice() {
+    let folder = tempfile::tempdir().unwrap();
+    pki::init(&folder.path().join("pki"), "ours.example").unwrap();
+    for (file, text) in [
+        ("s/signer.toml", include_str!("../../../../../../signer/src/config.toml")),
+        ("a/node.toml", include_str!("../../../../../config/src/config.toml")),
+    ] {
+        disk::put(&folder.path().join(file), text, 0o644).unwrap();
+    }
+    let lines = lines_of(run(&folder, "--adopt s=@/s --adopt a=@/a --authority @/pki").unwrap_err());
+    let mut description: toml::Table = read(&folder, DESCRIPTION).parse().unwrap();
+    settings::merge(&mut description, &format!("gateways = ['shop']\n{lines}").parse().unwrap());
+    settings::merge(&mut description, &"node.operators.roles.gateway = 'invoice'".parse().unwrap());
+    let said = init(&folder, &description.to_string()).unwrap().text;
+    assert!(said.contains("warning: s is no watchtower"), "{said}");
+    assert!(settings(&folder, "shop/gateway.toml")["receipts"].is_null());
+}
+
+#[test]
+fn only_a_new_node_on_bitcoin_must_choose_its_copies() {
+    let own = format!("{}\n[node.postgres]\nhost = 'db'\n", ONE_MACHINE.replace("regtest", "bitcoin"));
+    let voter = format!("{}\n[node.postgres]\n", EXAMPLE.replace("#voter = false", "voter = true"));
+    for (description, replica) in [(&own, "localhost"), (&voter, "replica-a.example")] {
+        let folder = tempfile::tempdir().unwrap();
+        assert!(init(&folder, description).unwrap_err().message.contains("set `copies` in [node.postgres]"));
+        assert!(!folder.path().join("out").exists());
+        init(&folder, &format!("{description}copies = 'one'")).unwrap();
+        assert_eq!(settings(&folder, &format!("{replica}/node.toml"))["postgres"]["copies"], "one");
+        init(&folder, description).unwrap();
+    }
+    init(&tempfile::tempdir().unwrap(), &own.replace("'bitcoin'", "'signet'")).unwrap();
+}
+
+#[test]
+fn the_steps_name_the_backup_and_on_bitcoin_the_reserve() {
+    for (description, is_mainnet) in [(ONE_MACHINE, false), (EXAMPLE, true)] {
+        let said = init(&tempfile::tempdir().unwrap(), description).unwrap().text;
+        assert!(said.contains("holdfast-signer backup"), "{said}");
+        assert_eq!(said.contains("300000sat at the address that `holdfast-signer reserve address`"), is_mainnet);
+    }
+}
+
+#[test]
+fn a_change_of_custody_keeps_the_old_settings_and_pin_and_prints_the_move() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("pin"), "1234").unwrap();
+    let token = TOKEN.replace("/pin", "pin");
+    for same_seed in [token.clone(), token.replace("pin_file", "sessions = 2, pin_file")] {
+        assert!(!init(&folder, &with_custody(&same_seed)).unwrap().text.contains("--move-seed"));
+    }
+    for _ in 0..2 {
+        let said = init(&folder, &with_custody(KMS)).unwrap().text;
+        assert_eq!(said.matches("sudo ./install.sh --move-seed").count(), 2, "{said}");
+        assert!(said.contains("--from signer.old-1.toml") && !said.contains("holdfast-signer init"), "{said}");
+        for signer in ["one", "two"] {
+            let old = settings(&folder, &format!("{signer}/signer.old-1.toml"));
+            assert_eq!(
+                read(&folder, &format!("{signer}/{}", old["custody"]["pkcs11"]["pin_file"].as_str().unwrap())),
+                "1234"
+            );
+        }
+    }
+    // Nobody knows whether the seed has left the token, so those settings stay too.
+    assert!(init(&folder, &with_custody(&KMS.replace("ours", "other"))).unwrap().text.contains("signer.old-2.toml"));
+    assert_eq!(settings(&folder, "one/signer.old-1.toml")["custody"]["backend"], "pkcs11");
+}
