@@ -210,7 +210,7 @@ mod tests {
 
     #[tokio::test]
     async fn without_the_token_the_probes_answer_and_no_amount_is_shown() {
-        let server = Server::with_login(Fake::leading(), Login::Token(b"secret".to_vec().into())).await;
+        let server = Server::with_login(Fake::leading(), Login::Token("secret".to_owned().into())).await;
         for path in ["/livez", "/readyz", "/leader"] {
             assert_eq!(server.get(path).await.0, 200, "{path}");
         }

@@ -26,7 +26,7 @@ pub enum Login {
     /// Every client may, because only this machine can connect.
     NotNeeded,
     /// A client with this token may.
-    Token(Zeroizing<Vec<u8>>),
+    Token(Zeroizing<String>),
     /// Nobody may, because the file with this name is missing or unusable.
     Impossible(&'static str),
 }
@@ -56,7 +56,9 @@ impl Login {
     pub fn admits(&self, headers: &HeaderMap) -> bool {
         match self {
             Self::NotNeeded => true,
-            Self::Token(token) => offered(headers).is_some_and(|offered| offered.ct_eq(token).into()),
+            Self::Token(token) => {
+                offered(headers).is_some_and(|offered| offered.as_slice().ct_eq(token.as_bytes()).into())
+            }
             Self::Impossible(_) => false,
         }
     }
