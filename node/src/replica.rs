@@ -136,6 +136,8 @@ pub enum ReplicaError {
     WrongChain(Network),
     #[error("the signer is configured for {signers}, but this replica for {ours}: correct `network` in one of them")]
     SignerNetwork { signers: String, ours: Network },
+    #[error("a new node on bitcoin needs your choice, because {0}")]
+    Choice(String),
     #[error("signer: {0}")]
     Signer(#[from] Error),
     #[error("leadership: {0}")]

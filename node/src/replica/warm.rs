@@ -13,6 +13,7 @@ use holdfast_proto::{
     node::v1::{Finding, Rehearsal},
     signer::v1::Limit,
 };
+use holdfast_store::postgres::Copies;
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
@@ -107,14 +108,16 @@ impl Replica {
             self.health.lock().unwrap_or_else(PoisonError::into_inner).asking_since = Some(Instant::now());
             // Before the first leader, the second question fails.
             let checked = self.note_risk(&mut risk).await;
-            at_risk.set(risk.is_some().into());
+            if let Ok(is_at_risk) = checked {
+                at_risk.set(is_at_risk.into());
+            }
             let postgres = match &checked {
-                Ok(()) => timed(self.reader.leadership(0)).await,
+                Ok(_) => timed(self.reader.leadership(0)).await,
                 Err(error) => (Err(error.clone()), None),
             };
             let commits_wait = checked.is_ok() && self.reader.misses_standbys().await.is_ok_and(|misses| misses);
             let activity = match checked {
-                Ok(()) => self.reader.activity(&self.name).await.ok(),
+                Ok(_) => self.reader.activity(&self.name).await.ok(),
                 Err(_) => None,
             };
             let is_locked = activity.as_ref().is_some_and(|activity| activity.leader_waits_for_table);
@@ -150,8 +153,8 @@ impl Replica {
         }
     }
 
-    /// Asks the primary why it could lose a commit, and logs each change.
-    async fn note_risk(&self, risk: &mut Option<String>) -> Result<(), ReadError> {
+    /// Asks the primary why it could lose a commit, and logs each change. Returns whether an alert is due.
+    async fn note_risk(&self, risk: &mut Option<String>) -> Result<bool, ReadError> {
         let (config, durability) = (&self.config.postgres, self.reader.durability().await?);
         let now = durability.lack(config.copies.unwrap_or_default(), config.table);
         match (&now, config.copies) {
@@ -161,7 +164,9 @@ impl Replica {
             (None, _) => tracing::info!("Postgres keeps its commits safely again"),
         }
         *risk = now;
-        Ok(())
+        // With several servers, "one" lets payments go on while the standby is down, but that is no normal state.
+        let expects_standby = config.copies == Some(Copies::One) && config.servers.len() > 1;
+        Ok(risk.is_some() || expects_standby && durability.lack(Copies::Standby, config.table).is_some())
     }
 }
 
