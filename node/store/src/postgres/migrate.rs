@@ -13,6 +13,7 @@
 //! A migration that only adds is recorded in another table, which older programs ignore, so an operator can go back.
 
 use std::collections::HashSet;
+use std::mem;
 use std::time::Duration;
 
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered};
@@ -110,8 +111,9 @@ async fn versions(client: &tokio_postgres::Client) -> Result<(i32, i32), Failure
 /// that is not in UTF8, unless a node lives in it already.
 pub async fn migrate(config: &PgConfig) -> Result<(), StoreError> {
     let mut patience = Patience::new("migrate the schema");
+    let mut is_retry = false;
     loop {
-        match answered(config, MIGRATION, try_migrate(config)).await {
+        match answered(config, MIGRATION, try_migrate(config, mem::replace(&mut is_retry, true))).await {
             Ok(Ok(SchemaState::Newer { database })) => {
                 return Err(StoreError::SchemaTooNew { database, program: newest() });
             }
@@ -122,14 +124,14 @@ pub async fn migrate(config: &PgConfig) -> Result<(), StoreError> {
     }
 }
 
-async fn try_migrate(config: &PgConfig) -> Result<Result<SchemaState, StoreError>, Failure> {
+async fn try_migrate(config: &PgConfig, is_retry: bool) -> Result<Result<SchemaState, StoreError>, Failure> {
     let session = Session::connect(config, purpose::SETUP).await?;
     let client = &session.client;
     let encoding: String = client.query_typed_one("SELECT getdatabaseencoding()::text", &[]).await?.try_get(0)?;
     if encoding != "UTF8" && !has_node(client).await? {
         return Ok(Err(StoreError::Encoding { encoding }));
     }
-    update(client).await.map(Ok)
+    update(client, is_retry).await.map(Ok)
 }
 
 async fn has_node(client: &tokio_postgres::Client) -> Result<bool, Failure> {
@@ -137,7 +139,7 @@ async fn has_node(client: &tokio_postgres::Client) -> Result<bool, Failure> {
     Ok(has_table && client.query_opt("SELECT FROM holdfast.node", &[]).await?.is_some())
 }
 
-async fn update(client: &tokio_postgres::Client) -> Result<SchemaState, Failure> {
+async fn update(client: &tokio_postgres::Client, is_retry: bool) -> Result<SchemaState, Failure> {
     let state = state(client).await?;
     if state != SchemaState::Older {
         return Ok(state);
@@ -157,7 +159,8 @@ async fn update(client: &tokio_postgres::Client) -> Result<SchemaState, Failure>
     for (version, name, sql) in MIGRATIONS.iter().filter(|(version, ..)| *version > database) {
         tracing::info!(version, name, "migrating the schema");
         for (number, step) in (0..).zip(steps(sql)).filter(|(number, _)| !done.contains(&(*version, *number))) {
-            run(client, step, &format!("INSERT INTO holdfast.schema_step VALUES ({version}, {number});")).await?;
+            let record = format!("INSERT INTO holdfast.schema_step VALUES ({version}, {number});");
+            run(client, step, &record, is_retry).await?;
         }
         let table = if *version > LAST_INCOMPATIBLE { "schema_addition" } else { "schema_version" };
         finish += &format!("INSERT INTO holdfast.{table} (version, name) VALUES ({version}, '{name}');");
@@ -196,11 +199,15 @@ fn steps(migration: &str) -> impl Iterator<Item = Step<'_>> {
     })
 }
 
-async fn run(client: &tokio_postgres::Client, step: Step<'_>, record: &str) -> Result<(), Failure> {
+async fn run(client: &tokio_postgres::Client, step: Step<'_>, record: &str, is_retry: bool) -> Result<(), Failure> {
     match step {
         // In one message, so that the server never waits for this replica while it holds a lock.
         Step::Short(sql) => {
-            client.batch_execute(&format!("BEGIN; {BETWEEN_BATCHES}\n{sql}\n{record} COMMIT;")).await?;
+            // Not at first, because a step names more tables than it locks, and some vacuums do not give way.
+            let without_vacuum = if is_retry { end_vacuums(client, sql).await? } else { String::new() };
+            client
+                .batch_execute(&format!("BEGIN; {without_vacuum} {BETWEEN_BATCHES}\n{sql}\n{record} COMMIT;"))
+                .await?;
         }
         Step::Long(statement) => {
             let unfinished = client.query(UNFINISHED_INDEXES, &[]).await?;
@@ -212,6 +219,18 @@ async fn run(client: &tokio_postgres::Client, step: Step<'_>, record: &str) -> R
         }
     }
     Ok(())
+}
+
+/// Returns statements that end the autovacuum of each table that `step` names.
+///
+/// Postgres cancels an autovacuum only for a session that has waited for `deadlock_timeout`, which a step never does. This
+/// lock may wait that long, because payments do not queue behind it. So it also waits out a vacuum against wraparound.
+async fn end_vacuums(client: &tokio_postgres::Client, step: &str) -> Result<String, Failure> {
+    let named = r"SELECT string_agg(oid::regclass::text, ', ' ORDER BY oid) FROM pg_class
+        WHERE relnamespace = 'holdfast'::regnamespace AND relkind = 'r' AND $1 ~ ('\mholdfast\.' || relname || '\M')";
+    let tables: Option<String> = client.query_one(named, &[&step]).await?.try_get(0)?;
+    let lock = |tables| format!("SET LOCAL lock_timeout = '60s'; LOCK TABLE {tables} IN SHARE UPDATE EXCLUSIVE MODE;");
+    Ok(tables.map(lock).unwrap_or_default())
 }
 
 /// Every batch holds the leadership row, so this lock excludes them. All later statements queue behind a waiting lock, so it

@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use holdfast_model::PaymentStatus;
+use holdfast_postgres::server::set;
 use holdfast_store::postgres::{PgReader, migrate};
+use tokio::time::timeout;
 use tokio_postgres::Client;
 
 use crate::server::{Server, until};
@@ -19,7 +21,7 @@ const SCHEMA_3: [&str; 3] = [
     include_str!("../../migrations/0003_public_views.sql"),
 ];
 
-async fn database_of_schema_3(admin: &Client) {
+async fn database_of_schema_3(admin: &Client, payments: i64) {
     let version = "CREATE SCHEMA holdfast; CREATE TABLE holdfast.schema_version (
             version integer PRIMARY KEY, name text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now());
         COMMENT ON TABLE holdfast.schema_version IS 'The migrations that this schema has had.';
@@ -28,7 +30,7 @@ async fn database_of_schema_3(admin: &Client) {
         "UPDATE holdfast.leadership SET term = 1;
          UPDATE holdfast.last_batch SET term = 1;
          INSERT INTO holdfast.payments (payment_hash, direction, kind, status, amount_msat)
-             SELECT sha256(n::text::bytea), 'outbound', 'bolt11', 'pending', n FROM generate_series(1, {PAYMENTS}) AS n;"
+             SELECT sha256(n::text::bytea), 'outbound', 'bolt11', 'pending', n FROM generate_series(1, {payments}) AS n;"
     );
     for sql in [version].into_iter().chain(SCHEMA_3).chain([state.as_str()]) {
         admin.batch_execute(sql).await.unwrap();
@@ -61,7 +63,7 @@ async fn lead_as_before(client: Client, is_over: Arc<AtomicBool>) -> (i64, Durat
 async fn a_large_old_database_is_migrated_while_its_leader_works() {
     let server = Server::quick().await;
     let admin = server.admin().await;
-    database_of_schema_3(&admin).await;
+    database_of_schema_3(&admin, PAYMENTS).await;
     let is_over = Arc::new(AtomicBool::new(false));
     let leader = tokio::spawn(lead_as_before(server.admin().await, is_over.clone()));
 
@@ -93,6 +95,26 @@ async fn a_large_old_database_is_migrated_while_its_leader_works() {
     migrate(&server.config_of("fresh")).await.unwrap();
     let (old, new) = (schema(&admin).await, schema(&server.admin_of("fresh").await).await);
     assert_eq!(old, new, "not the schema of a new database");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_migration_does_not_wait_for_autovacuum() {
+    let server = Server::start(&["fsync=off", "autovacuum_naptime=1"]).await;
+    let admin = server.admin().await;
+    set(&admin, "autovacuum", "off").await;
+    database_of_schema_3(&admin, 20_000).await;
+    // With these, the vacuum takes minutes.
+    let slow =
+        "ALTER TABLE holdfast.payments SET (autovacuum_vacuum_cost_delay = 100, autovacuum_vacuum_cost_limit = 1)";
+    admin.batch_execute(slow).await.unwrap();
+    set(&admin, "autovacuum", "on").await;
+    let has_begun = "SELECT EXISTS (SELECT FROM pg_stat_progress_vacuum WHERE relid = 'holdfast.payments'::regclass)";
+    until(&admin, has_begun).await;
+    // This one goes on, but no further one begins.
+    set(&admin, "autovacuum", "off").await;
+
+    timeout(Duration::from_secs(25), migrate(&server.config())).await.unwrap().unwrap();
+    assert!(server.log().contains("canceling autovacuum task"), "{}", server.log());
 }
 
 #[tokio::test(flavor = "multi_thread")]
