@@ -132,13 +132,17 @@ pub fn decode<Q: Message + Default>(request: Bytes) -> Result<Q, Status> {
 pub struct Admitted {
     method: &'static Method,
     call: Call,
-    open: OwnedSemaphorePermit,
     turn: Option<SemaphorePermit<'static>>,
     replies: Mutex<Option<Replies>>,
 }
 
 impl Method {
-    pub async fn admit(&'static self, gateway: &Arc<Gateway>, headers: &HeaderMap) -> Result<Admitted, Status> {
+    /// The call counts against its token's limit until the permit is dropped.
+    pub async fn admit(
+        &'static self,
+        gateway: &Arc<Gateway>,
+        headers: &HeaderMap,
+    ) -> Result<(Admitted, OwnedSemaphorePermit), Status> {
         let ticket = gateway.tickets.issue(self.spends);
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
@@ -155,7 +159,7 @@ impl Method {
         let is_subscription = self.is_subscription();
         let call =
             Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket, is_subscription };
-        Ok(Admitted { method: self, call, open, turn: self.turn().await?, replies: Mutex::default() })
+        Ok((Admitted { method: self, call, turn: self.turn().await?, replies: Mutex::default() }, open))
     }
 
     /// A stream that moves no money, and that its client can open again at another gateway.
@@ -180,13 +184,13 @@ impl Admitted {
     ///
     /// The handler has a task of its own. Otherwise, a client that stops reading would freeze it with a lock in its hand.
     pub fn run(self, request: Bytes) -> BoxStream<'static, Result<Bytes, Status>> {
-        let Self { method, call, open, turn, replies } = self;
+        let Self { method, call, turn, replies } = self;
         call.ticket.note_body();
         let (sender, mut receiver) = mpsc::channel(1);
         let mut task = JoinSet::new();
         task.spawn(async move {
             let (began, gateway, token) = (Instant::now(), call.gateway.clone(), call.token.clone());
-            let _counted = (open, gateway.metrics.open());
+            let _counted = gateway.metrics.open();
             let mut queue = gateway.pace.messages.of(&token);
             // A subscription must begin at once, or it could miss an event. It pays for each message instead.
             if !method.is_subscription() {

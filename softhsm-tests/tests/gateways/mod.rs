@@ -4,6 +4,7 @@ mod access;
 mod budgets;
 mod clients;
 mod controls;
+mod crowding;
 mod figures;
 mod grpc;
 mod hijacked;

@@ -1,12 +1,13 @@
 //! Decides how long a stopping gateway waits: for its open calls, and never for a subscriber.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, stream::BoxStream};
 use hyper::body::Bytes;
 use tokio::{sync::watch, task::JoinSet, time::sleep};
 use tonic::Status;
 
+use super::Held;
 use crate::{
     methods::{Admitted, Replies},
     pace::Queue,
@@ -50,11 +51,12 @@ impl OpenCalls {
 pub struct Counted {
     pub admitted: Admitted,
     pub open: Option<OpenCall>,
+    pub(super) held: Arc<Held>,
 }
 
 impl Counted {
     pub fn with_replies(self, replies: Replies) -> Self {
-        Self { admitted: self.admitted.with_replies(replies), open: self.open }
+        Self { admitted: self.admitted.with_replies(replies), ..self }
     }
 
     pub fn writing(&self) -> Queue {
@@ -62,9 +64,9 @@ impl Counted {
     }
 
     pub fn run(self, request: Bytes) -> BoxStream<'static, Result<Bytes, Status>> {
-        let Self { admitted, open } = self;
+        let Self { admitted, open, held } = self;
         let answers = admitted.run(request).inspect(move |_| {
-            let _ends_with_the_stream = &open;
+            let _ends_with_the_stream = (&open, &held);
         });
         answers.boxed()
     }

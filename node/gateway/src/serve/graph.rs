@@ -2,28 +2,21 @@
 
 use std::time::Duration;
 
-use axum::body::Body;
-use futures::stream;
-use http_body_util::{BodyExt, StreamBody};
-use hyper::body::{Bytes, Frame};
+use hyper::body::Bytes;
 use prost::Message;
 use prost_reflect::Kind;
 use tokio::{
-    sync::{Semaphore, SemaphorePermit, mpsc},
-    time::{Instant, timeout},
+    sync::{Semaphore, SemaphorePermit},
+    time::timeout,
 };
 use tonic::Status;
 
 use super::json;
-use crate::{methods::Method, pace::Queue};
+use crate::methods::Method;
 
 static TURNS: Semaphore = Semaphore::const_new(2);
+/// Longer than a client may take to read its answer, so that the next one gets its turn.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// How long the gateway waits for a client to read, in all. Within [`PATIENCE`], so that the next one gets its turn.
-const READ_WITHIN: Duration = Duration::from_secs(45);
-const CHUNK: usize = 64 << 10;
-/// Roughly what it takes to encrypt and send this many chunks.
-const PRICE: (u32, Duration) = (16, Duration::from_millis(3));
 
 /// `lnrpc.ChannelGraph`, with its entries still encoded.
 #[derive(Message)]
@@ -49,41 +42,6 @@ impl Method {
     }
 }
 
-/// Drops the answer, and its turn with it, if the client is too slow. That needs a task: nobody polls an unread body.
-pub fn with_deadline(body: Body, writing: Queue) -> Body {
-    let (sender, frames) = mpsc::channel(1);
-    let passing = tokio::spawn(pass_on(body, sender, writing));
-    Body::new(StreamBody::new(stream::try_unfold((frames, passing), |(mut frames, passing)| async move {
-        match frames.recv().await {
-            Some(frame) => Ok(Some((frame, (frames, passing)))),
-            None if matches!(passing.await, Ok(Some(()))) => Ok(None),
-            None => Err(Status::deadline_exceeded("the graph was not read in time")),
-        }
-    })))
-}
-
-/// `None` unless all of it is sent.
-async fn pass_on(mut body: Body, sender: mpsc::Sender<Frame<Bytes>>, writing: Queue) -> Option<()> {
-    let (mut left, mut sent) = (READ_WITHIN, 0_u32);
-    while let Some(frame) = writing.run(body.frame()).await {
-        // Copies, because a slice in the connection's buffer would keep the whole answer.
-        let frames: Vec<_> = match frame.ok()?.into_data() {
-            Ok(data) => data.chunks(CHUNK).map(Bytes::copy_from_slice).map(Frame::data).collect(),
-            Err(trailers) => vec![trailers],
-        };
-        for frame in frames {
-            sent += 1;
-            if sent.is_multiple_of(PRICE.0) {
-                writing.pay(PRICE.1).await;
-            }
-            let began = Instant::now();
-            timeout(left, sender.send(frame)).await.ok()?.ok()?;
-            left = left.saturating_sub(began.elapsed());
-        }
-    }
-    Some(())
-}
-
 /// The JSON form, one entry at a time.
 pub fn pieces(method: &'static Method, encoded: Bytes) -> impl Iterator<Item = Result<Vec<u8>, Status>> + Send {
     // The gateway has encoded it itself.
@@ -103,9 +61,15 @@ pub fn pieces(method: &'static Method, encoded: Bytes) -> impl Iterator<Item = R
 
 #[cfg(test)]
 mod tests {
-    use futures::StreamExt;
+    use axum::body::Body;
+    use futures::{StreamExt, stream};
+    use http_body_util::BodyExt;
 
     use super::*;
+    use crate::{
+        pace::Queue,
+        serve::sending::{CHUNK, with_deadline},
+    };
 
     #[tokio::test(start_paused = true)]
     async fn a_client_that_stops_reading_loses_its_turn_and_gets_an_error() {

@@ -8,12 +8,15 @@ use holdfast_proto::encoded::Raw;
 use http_body_util::{BodyExt, BodyStream, StreamBody};
 use hyper::{
     Request, Response,
-    body::{Bytes, Incoming},
+    body::{Bytes, Frame, Incoming},
 };
 use tokio::time::timeout;
 use tonic::{Status, Streaming, server::Grpc};
 
-use super::{Connection, READ_WITHIN};
+use super::{
+    Exchange, READ_WITHIN,
+    sending::{CHUNK, with_deadline},
+};
 use crate::{
     methods::{LARGEST_REQUEST, Method},
     pace::Queue,
@@ -29,7 +32,7 @@ static BY_PATH: LazyLock<HashMap<String, &Method>> = LazyLock::new(|| {
     table::all().iter().map(|method| (path(method), method)).collect()
 });
 
-pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {
+pub async fn answer(client: &Exchange, request: Request<Incoming>) -> Response<Body> {
     let path = request.uri().path();
     let Some(method) = BY_PATH.get(path) else { return super::rest::unimplemented(path).into_http() };
     let (writing, mut admitted) = match client.admit(method, request.headers()).await {
@@ -69,8 +72,15 @@ async fn with_first_frame(method: &Method, response: Response<tonic::body::Body>
             Body::empty()
         }
         Ok(Some(frame)) => {
+            let is_large = frame.as_ref().ok().and_then(Frame::data_ref).is_some_and(|data| data.len() > CHUNK);
             let body = Body::new(StreamBody::new(stream::iter([frame]).chain(BodyStream::new(body))));
-            if method.is_graph() { super::graph::with_deadline(body, writing) } else { body }
+            if method.is_graph() {
+                with_deadline(body, writing)
+            } else if is_large && !method.descriptor.is_server_streaming() {
+                with_deadline(body, Queue::default())
+            } else {
+                body
+            }
         }
         Ok(None) => Body::empty(),
         Err(_) => Body::new(body),

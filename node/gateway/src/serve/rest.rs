@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Connection, READ_WITHIN, json};
+use super::{Exchange, READ_WITHIN, json};
 use crate::{
     gateway::misuse,
     methods::{Api, LARGEST_REQUEST, Method},
@@ -46,7 +46,7 @@ static ROUTES: LazyLock<BTreeMap<&str, matchit::Router<&Method>>> = LazyLock::ne
     routers
 });
 
-pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response<Body> {
+pub async fn answer(client: &Exchange, request: Request<Incoming>) -> Response<Body> {
     let (head, mut body) = request.into_parts();
     let Some((method, parameters)) = route(head.method.as_str(), head.uri.path()) else {
         return after_body(body, unknown(&head)).await;
@@ -79,7 +79,7 @@ pub async fn answer(client: &Connection, request: Request<Incoming>) -> Response
                 pieces.into_iter().collect::<Result<Vec<_>, _>>().map(|pieces| pieces.concat())
             }
         });
-        return response(StatusCode::OK, JSON, super::graph::with_deadline(Body::from_stream(chunks), writing));
+        return response(StatusCode::OK, JSON, super::sending::with_deadline(Body::from_stream(chunks), writing));
     }
     if !method.descriptor.is_server_streaming() {
         let mut text = Vec::new();

@@ -24,7 +24,7 @@ use tokio::{
 use tokio_websockets::{Limits, Message, ServerBuilder, WebSocketStream};
 use tonic::Status;
 
-use super::{Connection, PING_AFTER, PONG_WITHIN, READ_WITHIN, drain::Counted, json, rest};
+use super::{Exchange, PING_AFTER, PONG_WITHIN, READ_WITHIN, drain::Counted, json, rest};
 use crate::methods::{Api, LARGEST_REQUEST, Method};
 
 /// From RFC 6455.
@@ -41,7 +41,7 @@ pub fn is_wanted(headers: &HeaderMap) -> bool {
 }
 
 /// Answers the handshake, and leaves the call to the connection's task.
-pub async fn answer(client: &Connection, mut request: Request<Incoming>) -> Response<Body> {
+pub async fn answer(client: &Exchange, mut request: Request<Incoming>) -> Response<Body> {
     let upgrade = upgrade::on(&mut request);
     let (mut head, _) = request.into_parts();
     let verb =
@@ -67,7 +67,7 @@ pub async fn answer(client: &Connection, mut request: Request<Incoming>) -> Resp
     headers.extend(HeaderValue::from_str(&proof).ok().map(|proof| (SEC_WEBSOCKET_ACCEPT, proof)));
     headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     headers.insert(UPGRADE, HeaderValue::from_static("websocket"));
-    *client.session.lock().await = Some(Session { upgrade, method, admitted, head, parameters });
+    *client.connection.session.lock().await = Some(Session { upgrade, method, admitted, head, parameters });
 
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::SWITCHING_PROTOCOLS;
