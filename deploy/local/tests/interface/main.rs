@@ -1,4 +1,4 @@
-//! The interface only grows: everything in the listing of a release is still there.
+//! Everything in the listing of the last release is still there, except what `removed.txt` and the changelog name.
 //!
 //! A listing has one fact in each line. It is read from the `.proto` files, from the sources of the client crates and
 //! their generated code, and from the reference pages and default configurations, which other tests compare with the programs.
@@ -15,33 +15,40 @@ use std::{
 /// The one kind of fact that may go, and must not come: a command does not run without this option.
 const NEEDS: &str = ": needs ";
 
+const RELEASED: &str = include_str!("a3731d0.txt");
+const REMOVED: &str = include_str!("removed.txt");
+
 #[test]
-fn the_interface_only_grows() {
+fn the_interface_loses_only_what_is_named() {
     // This program is in the folder `deps` of its profile.
     let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(2).unwrap());
-    let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
-    still_has(&today, "a27aec8", &kinds);
-    for commit in ["d57b3a5", "059c37d", "67d0f5f", "fd601b3", "a8d6b7c", "a3731d0"] {
-        still_has(&today, commit, &[&kinds[..], &["route GET /v1", "route GET /holdfast"]].concat());
-    }
-    still_has(&today, "059c37d-generated", &["crate holdfast_proto::node::v1::", "crate holdfast_proto::signer::v1::"]);
-}
-
-fn still_has(today: &BTreeSet<String>, commit: &str, kinds: &[&str]) {
-    let released = fs::read_to_string(root().join(format!("deploy/local/tests/interface/{commit}.txt"))).unwrap();
-    let released: BTreeSet<_> = released.lines().collect();
+    let released: BTreeSet<_> = RELEASED.lines().collect();
     let has = |start: &str| released.iter().any(|line| line.starts_with(start));
-    for kind in kinds {
+    let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
+    for kind in kinds.into_iter().chain(["route GET /v1", "route GET /holdfast"]) {
         assert!(has(kind), "the listing has no {kind}");
     }
     let gone = released.iter().copied().filter(|line| !line.contains(NEEDS) && !today.contains(*line));
-    let gone: Vec<_> = gone.collect();
-    assert!(gone.is_empty(), "released, and now missing or changed:\n{}", gone.join("\n"));
-    let is_stricter = |line: &&String| {
-        line.split_once(NEEDS).is_some_and(|(command, _)| has(&format!("{command}:"))) && !released.contains(&***line)
+    let is_stricter = |line: &&str| {
+        line.split_once(NEEDS).is_some_and(|(command, _)| has(&format!("{command}:"))) && !released.contains(line)
     };
-    let stricter: Vec<_> = today.iter().filter(is_stricter).collect();
-    assert!(stricter.is_empty(), "released commands need more options now: {stricter:?}");
+    let broken: BTreeSet<_> = gone.chain(today.iter().map(String::as_str).filter(is_stricter)).collect();
+    let named: BTreeSet<_> = REMOVED.lines().filter(|line| !line.is_empty() && !line.starts_with(['#', '['])).collect();
+    let unnamed = Vec::from_iter(broken.difference(&named).copied());
+    assert!(unnamed.is_empty(), "released and now missing or changed, or newly needed:\n{}", unnamed.join("\n"));
+    let stale = Vec::from_iter(named.difference(&broken).copied());
+    assert!(stale.is_empty(), "removed.txt names lines that have not changed:\n{}", stale.join("\n"));
+}
+
+#[test]
+fn the_changelog_names_each_removal() {
+    let changelog = fs::read_to_string(root().join("CHANGELOG.md")).unwrap();
+    let newest = changelog.split("\n## ").nth(1).unwrap();
+    let mut lines = REMOVED.lines().filter(|line| !line.is_empty() && !line.starts_with('#')).peekable();
+    assert!(lines.peek().is_none_or(|first| first.starts_with('[')), "removed.txt must begin with a heading");
+    for words in lines.filter_map(|line| line.strip_prefix('[')?.strip_suffix(']')) {
+        assert!(newest.contains(words), "the changelog's newest version does not mention {words}");
+    }
 }
 
 /// `HOLDFAST_RELEASE` names a folder with the sources of a release, in which `holdfast-proto` was built. The listing gets
