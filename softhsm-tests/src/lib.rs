@@ -92,14 +92,27 @@ impl Scene {
 
     /// Opens a channel to alice and has bob open one to us. Afterwards all three can pay each other, alice and bob
     /// through us.
+    ///
+    /// No peer may open a channel without anchors. If bob has none, our node opens his channel too, and pushes most of it.
     pub async fn open_channels(self) -> Result<Self> {
         const CAPACITY_SAT: u64 = 2_000_000;
         const SHARE_MSAT: u64 = 150_000_000;
         let scene = self;
         let (alice, bob) = (scene.alice(), scene.bob());
         scene.fund_all(2, Amount::from_sat(5_000_000)).await?;
+        scene.pass_unless_anchors(alice, CAPACITY_SAT);
         scene.open_channel_to(alice, CAPACITY_SAT).await?;
-        scene.open_channel_from(bob, CAPACITY_SAT).await?;
+        if bob.has_anchors() {
+            scene.open_channel_from(bob, CAPACITY_SAT).await?;
+        } else {
+            scene.pass_unless_anchors(bob, CAPACITY_SAT);
+            let peer = format!("{}@{}", bob.node_id(), bob.address());
+            let [capacity, push] = [CAPACITY_SAT, CAPACITY_SAT - 100_000].map(|sat| format!("{sat}sat"));
+            let opened = scene.ok(&["channel", "open", &peer, &capacity, "--push", &push, "--announce"]);
+            scene.confirm(&[onchain::outpoint(rest::text(&opened["funding_outpoint"]))?.txid]).await?;
+            scene.mine(5).await?;
+            scene.channels_usable(2).await?;
+        }
         // In parts, because ldk-node accepts at most a tenth of a channel's capacity in flight.
         for _ in 0..3 {
             scene.pay(&alice.invoice(SHARE_MSAT, "alice's share").await?).await?;
@@ -109,6 +122,23 @@ impl Scene {
         scene.route_known(alice, bob).await?;
         scene.route_known(bob, alice).await?;
         Ok(scene)
+    }
+
+    /// Our node needs a pass to open a channel without anchors. Gives the one that the signers' refusal names.
+    pub fn pass_unless_anchors(&self, peer: &Counterparty, capacity_sat: u64) {
+        if !peer.has_anchors() {
+            let (peer, capacity) = (format!("{}@{}", peer.node_id(), peer.address()), format!("{capacity_sat}sat"));
+            self.follow_refusal(&["channel", "open", &peer, &capacity]);
+        }
+    }
+
+    /// Runs a command that the signers refuse, and gives the pass that their refusal names.
+    #[track_caller]
+    pub fn follow_refusal(&self, arguments: &[&str]) {
+        let refusal = self.fails(arguments);
+        let named = refusal.split('`').find_map(|quoted| quoted.strip_prefix("holdfast signer allow "));
+        let pass = named.unwrap_or_else(|| panic!("{arguments:?} has named no pass: {refusal}"));
+        self.ok(&Vec::from_iter(["signer", "allow"].into_iter().chain(pass.split(' '))));
     }
 
     pub fn alice(&self) -> &Counterparty {

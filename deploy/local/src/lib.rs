@@ -29,7 +29,7 @@ pub use traffic::{books, crowd, load, market};
 
 pub use bitcoind::Bitcoind;
 pub use counterparty::{Counterparty, Outcome};
-pub use deployment::{Builder, Deployment, Protection};
+pub use deployment::{Builder, Deployment};
 pub use files::add_to_configuration;
 pub use front::Front;
 pub use gateway::Gateway;

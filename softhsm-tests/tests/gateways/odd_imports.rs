@@ -3,7 +3,7 @@
 use std::{fs, time::UNIX_EPOCH};
 
 use anyhow::Result;
-use holdfast_local::{Deployment, Protection};
+use holdfast_local::Deployment;
 use holdfast_proto::{Message, node::v1};
 use holdfast_softhsm_tests::{
     Scene,
@@ -14,9 +14,8 @@ use serde_json::{Value, json};
 #[tokio::test(flavor = "multi_thread")]
 async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Result<()> {
     let builder = || Deployment::builder().replicas(1).counterparties(&[]).durable(false);
-    let old =
-        Scene::start(builder().without(Protection::All, "it plays LND, and pins would hide its unsealed records"))
-            .await?;
+    // It plays LND, and pins would hide its unsealed records.
+    let old = Scene::start(builder().configured_by_hand()).await?;
     let new = builder().start().await?;
     let now_s = UNIX_EPOCH.elapsed()?.as_secs();
     let invoices = [

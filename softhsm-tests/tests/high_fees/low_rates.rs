@@ -1,6 +1,6 @@
 //! Channels, closes and withdrawals whose fee rates come from before a spike.
 
-use holdfast_local::{Probe, Protection, market::Market};
+use holdfast_local::{Probe, market::Market};
 use holdfast_softhsm_tests::{Scene, onchain::outpoint};
 
 use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until, mine_until_spent};
@@ -8,8 +8,7 @@ use super::{CUSTOMER, builder, deposit, fund, knows_price, mine_until, mine_unti
 /// LDK closes a channel whose rate is below our demand for 144 blocks.
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_day_of_full_mempools_closes_no_channel_and_loses_no_transaction() {
-    let builder = builder(&["alice", "bob"]).without(Protection::Places, "bob opens a channel without anchors");
-    let scene = Scene::start(builder.without_anchors(&["bob"])).await.unwrap();
+    let scene = Scene::start(builder(&["alice", "bob"])).await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     deposit(&scene, 100_000_000).await.unwrap();
     for peer in [alice, bob] {
@@ -41,7 +40,7 @@ async fn p7_a_day_of_full_mempools_closes_no_channel_and_loses_no_transaction() 
     market.full_blocks(true);
     let bump = ["wallet", "bump", &close.to_string(), "--fee-rate", "510"];
     // The child alone then pays more than the signers' 1000 sat/vB, so the operator runs the command that the refusal names.
-    scene.ok(&scene.fails(&bump).split('`').nth(1).unwrap().split(' ').skip(1).collect::<Vec<_>>());
+    scene.follow_refusal(&bump);
     scene.ok(&bump);
     scene.unconfirmed_spender("the close with its child", funding).await.unwrap();
     mine_until_spent(&scene, &mut market, funding).await.unwrap();

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, Transaction, secp256k1::PublicKey};
-use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection};
+use holdfast_local::{Counterparty, Deployment, Outcome, Probe};
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -45,12 +45,9 @@ const SIX: u32 = 6;
 async fn punished(anchors: bool, meanwhile: Meanwhile) {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false);
-    let builder = builder.without(Protection::Watchtower, "it would punish bob before the leader can");
-    let builder = if anchors {
-        builder
-    } else {
-        builder.without_anchors(&names).without(Protection::All, "older nodes have channels without anchors")
-    };
+    // A watchtower would punish bob before the leader can.
+    let builder = builder.signers_without_bitcoind();
+    let builder = if anchors { builder } else { builder.without_anchors(&names) };
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let channel = scene.channel_with(bob).await.unwrap();
@@ -158,7 +155,8 @@ async fn p6_a_breach_is_punished_after_its_htlcs_have_left_memory() {
     /// They make each commitment large. A channel takes no more small payments.
     const HELD: usize = 38;
     let builder = Deployment::builder().replicas(2).counterparties(&["alice", "bob"]).durable(false);
-    let builder = builder.without(Protection::Watchtower, "it would punish bob before the leader can");
+    // A watchtower would punish bob before the leader can.
+    let builder = builder.signers_without_bitcoind();
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let channel = scene.channel_with(bob).await.unwrap();

@@ -2,7 +2,7 @@
 //! leaders die in between.
 
 use bitcoin::Transaction;
-use holdfast_local::{Deployment, Probe, Protection};
+use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1::{ChannelType, LedgerEntryKind as Kind};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -24,7 +24,8 @@ async fn p6_force_closes_with_htlcs_in_flight_pay_out_on_static_remote_key_chann
 /// The blocks of an outage could not have had our claim, so they must not raise its fee.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_claim_after_a_long_outage_pays_an_ordinary_fee() {
-    let builder = Scene::builder().without(Protection::Watchtower, "it would make the claim during the outage");
+    // A watchtower would make the claim during the outage.
+    let builder = Scene::builder().signers_without_bitcoind();
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, node_id) = (scene.alice(), scene.node_id().await.unwrap());
     let funding = outpoint(&scene.channel_with(alice).await.unwrap().funding_outpoint).unwrap();
@@ -51,11 +52,7 @@ async fn a_claim_after_a_long_outage_pays_an_ordinary_fee() {
 async fn force_closes_with_htlcs_pay_out(anchors: bool) {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false);
-    let builder = if anchors {
-        builder
-    } else {
-        builder.without_anchors(&names).without(Protection::All, "older nodes have channels without anchors")
-    };
+    let builder = if anchors { builder } else { builder.without_anchors(&names) };
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());
     let (with_alice, with_bob) = (scene.channel_with(alice).await.unwrap(), scene.channel_with(bob).await.unwrap());
@@ -161,10 +158,10 @@ async fn force_closes_with_htlcs_pay_out(anchors: bool) {
         assert_eq!(took, is_ours, "{amount_sat} sat of {}", commitment.compute_txid());
     }
 
-    // To the satoshi: our old balance and two forwarding fees. We opened the channel with alice, so we pay the fee of
-    // its commitment.
+    // To the satoshi: our old balance and two forwarding fees. We pay the commitment's fee of each channel that we
+    // opened.
     let ((main_a, anchors_a), (main_b, anchors_b)) = (taken(&ours), taken(&theirs));
-    let commitment_fee = ledger.fee(&ours).unwrap();
+    let commitment_fee = ledger.fee(&ours).unwrap() + if with_bob.initiator { ledger.fee(&theirs).unwrap() } else { 0 };
     // A channel's balance does not include its anchors.
     assert_eq!(main_a + main_b + commitment_fee, before.lightning_sat + 2);
     let fees = ledger.our_fees().unwrap();
@@ -177,7 +174,7 @@ async fn force_closes_with_htlcs_pay_out(anchors: bool) {
     let entries = scene.entries().await.unwrap();
     assert_eq!([Kind::ForwardFee, Kind::Lost, Kind::Penalty].map(|kind| entries.change_msat(kind)), [2000, 0, 0]);
     assert!(fees < 60_000, "{fees} sat of fees");
-    println!("{kind:?}: {fees} sat of fees, {commitment_fee} sat for our commitment");
+    println!("{kind:?}: {fees} sat of fees, {commitment_fee} sat for commitments");
 }
 
 /// Whether something in the mempool spends an output of `parent`.

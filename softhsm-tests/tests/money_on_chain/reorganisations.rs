@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use bitcoin::{Amount, OutPoint, Transaction};
-use holdfast_local::{Counterparty, Deployment, Probe, Protection};
+use holdfast_local::{Counterparty, Deployment, Probe};
 use holdfast_proto::node::v1::{self, LedgerEntryKind as Kind, PaymentStatus};
 use holdfast_softhsm_tests::{
     Scene,
@@ -47,14 +47,11 @@ const HTLC_SAT: u64 = 31_000;
 
 async fn reorganised(anchors: bool, kind: Htlc) {
     let builder = Deployment::builder().replicas(2).counterparties(&["alice"]).durable(false);
-    let builder = if anchors {
-        builder
-    } else {
-        builder.without_anchors(&["alice"]).without(Protection::All, "older nodes have channels without anchors")
-    };
+    let builder = if anchors { builder } else { builder.without_anchors(&["alice"]) };
     let scene = Scene::start(builder).await.unwrap();
     let alice = scene.alice();
     scene.fund_all(2, Amount::from_sat(5_000_000)).await.unwrap();
+    scene.pass_unless_anchors(alice, 2_000_000);
 
     // Reorganise the funding one block before the channel is ready.
     let (_, mut client) = scene.leader().await.unwrap();

@@ -1,9 +1,9 @@
-//! The tests' node has every protection, and a node without any keeps working.
+//! The tests' node has every protection, and one that is configured by hand has the signers' limits.
 
 use std::{collections::BTreeSet, fs, time::Instant};
 
 use anyhow::{Context, Result};
-use holdfast_local::{Deployment, Protection};
+use holdfast_local::Deployment;
 use holdfast_proto::{identity::Role, pki};
 use holdfast_softhsm_tests::Scene;
 use serde_json::Value;
@@ -30,11 +30,13 @@ async fn a_test_gets_every_protection_without_asking() -> Result<()> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn p7_a_node_without_protections_pays_through_a_takeover_and_the_doctor_names_them() -> Result<()> {
-    let builder = Scene::builder().default_allowance().without(Protection::All, "older nodes have none");
+async fn p7_a_node_configured_by_hand_has_limits_and_pays_through_a_takeover() -> Result<()> {
+    let builder = Scene::builder().default_allowance().configured_by_hand();
     let scene = Scene::start(builder).await?.open_channels().await?;
     let missing = missing_protections(&scene.cli(&["doctor"]).stdout)?;
-    assert_eq!(missing, ["approvers-unset", "loss-unbounded", "operator-roles", "pins-unset", "watchtower"].into());
+    assert_eq!(missing, ["approvers-unset", "operator-roles", "pins-unset", "watchtower"].into());
+    let limits = scene.ok(&["signer", "limits", "show"]);
+    assert_eq!([&limits["loss_bound_sat"], &limits["channel_places"]], [25_000_000, 32], "{limits}");
 
     let mut stream = scene.stream().await?;
     stream.settles_after(&scene, Instant::now()).await?;
@@ -46,16 +48,7 @@ async fn p7_a_node_without_protections_pays_through_a_takeover_and_the_doctor_na
 
 /// Returns the findings in the output of `holdfast doctor --json` that name a missing protection.
 pub fn missing_protections(report: &[u8]) -> Result<BTreeSet<&'static str>> {
-    const CHECKS: [&str; 8] = [
-        "loss-unbounded",
-        "channels-unlimited",
-        "repayments-unlimited",
-        "watchtower",
-        "operator-roles",
-        "gateway-uncapped",
-        "approvers-unset",
-        "pins-unset",
-    ];
+    const CHECKS: [&str; 5] = ["watchtower", "operator-roles", "gateway-uncapped", "approvers-unset", "pins-unset"];
     let report: Value = serde_json::from_slice(report)?;
     let findings = report["findings"].as_array().with_context(|| format!("no findings in {report}"))?;
     anyhow::ensure!(findings.iter().all(|found| found["severity"] != "outage"), "the node is down: {report:#}");

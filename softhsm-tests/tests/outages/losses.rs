@@ -11,7 +11,7 @@ use std::{
 
 use anyhow::{Context, Result, anyhow, ensure};
 use bitcoin::Amount;
-use holdfast_local::{Client, Deployment, Probe, Protection};
+use holdfast_local::{Client, Deployment, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene, coins::scan, onchain::outpoint};
 use serde_json::{Value, json};
@@ -156,7 +156,6 @@ struct Story {
 impl Story {
     async fn begin() -> Result<Self> {
         let builder = Deployment::builder().replicas(1).counterparties(&PEERS).without_anchors(&["closed"]);
-        let builder = builder.without(Protection::Places, "one channel has no anchors");
         let scene = Scene::start(builder.durable(false)).await?;
         // A failed run may have no leader, and must not end the others. One that succeeds checks the ledger itself.
         scene.skip_last_ledger_check();
@@ -167,6 +166,7 @@ impl Story {
             // The list lacks the newest channel.
             scene.ok(&["channel-backup", "export", "--out", &list]);
             let peer = scene.counterparty(name);
+            scene.pass_unless_anchors(peer, capacity_sat);
             scene.open_channel_to(peer, capacity_sat).await?;
             scene.pay(&peer.invoice(PAID_SAT * 1000, "a share").await?).await?;
             channels.push(scene.channel_with(peer).await?);

@@ -9,7 +9,7 @@ use std::{
 
 use anyhow::Result;
 use bitcoin::{OutPoint, Transaction};
-use holdfast_local::{Deployment, Probe, Protection};
+use holdfast_local::{Deployment, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -25,6 +25,7 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     let file = export(&scene);
     let before = scene.balance().await.unwrap();
     let with_alice = scene.channel_with(scene.alice()).await.unwrap();
+    let with_bob = scene.channel_with(scene.bob()).await.unwrap();
     let fundings = fundings(&scene).await.unwrap();
 
     // Nothing is lost yet: the command names the channels, refuses them, and they still work.
@@ -72,9 +73,9 @@ async fn p6_our_balances_are_recovered_after_all_of_postgres_is_lost() {
     scene.mine_until("both outputs to be swept", 1, LONGEST_RECOVERY, recovered).await.unwrap();
     scene.mine_until_swept(1, |balance| balance.onchain_confirmed_sat > 0).await.unwrap();
 
-    // To the satoshi. We opened the channel with alice, so we paid the fee of its commitment.
+    // To the satoshi. We opened the channels, so we paid the fees of their commitments.
     let found: i64 = recoveries(&scene).iter().map(|channel| channel["recovered_sat"].as_i64().unwrap()).sum();
-    assert_eq!(found + fee(&with_alice, &closings[0]), before.lightning_sat);
+    assert_eq!(found + fee(&with_alice, &closings[0]) + fee(&with_bob, &closings[1]), before.lightning_sat);
     assert_eq!(found, closing_sat);
     let swept = scene.balance().await.unwrap();
     let fees = found - swept.onchain_confirmed_sat;
@@ -98,6 +99,7 @@ async fn p6_balances_of_channels_that_closed_before_the_loss_are_recovered_from_
     let file = export(&scene);
     let before = scene.balance().await.unwrap();
     let with_alice = scene.channel_with(alice).await.unwrap();
+    let with_bob = scene.channel_with(bob).await.unwrap();
     let fundings = fundings(&scene).await.unwrap();
     let opened = scene.bitcoind().height().await.unwrap();
     let node_id = scene.node_id().await.unwrap();
@@ -105,7 +107,7 @@ async fn p6_balances_of_channels_that_closed_before_the_loss_are_recovered_from_
     let ours = scene.publish_commitment(alice).await.unwrap();
     scene.stop_replicas().unwrap();
     bob.close_channel(bob.channels()[0].user_channel_id, node_id, true).await.unwrap();
-    scene.unconfirmed_spender("bob's commitment", fundings[1]).await.unwrap();
+    let theirs = scene.unconfirmed_spender("bob's commitment", fundings[1]).await.unwrap();
     scene.bitcoind().mine(20).await.unwrap();
     scene.postgres().lose_database().await.unwrap();
     scene.start_replicas().await.unwrap();
@@ -125,7 +127,7 @@ async fn p6_balances_of_channels_that_closed_before_the_loss_are_recovered_from_
     scene.mine_until("both outputs to be swept again", 8, LONGEST_RECOVERY, recovered).await.unwrap();
     scene.mine_until_swept(1, |balance| balance.onchain_confirmed_sat > 0).await.unwrap();
     let found: i64 = recoveries(&scene).iter().map(|channel| channel["recovered_sat"].as_i64().unwrap()).sum();
-    assert_eq!(found + fee(&with_alice, &ours), before.lightning_sat);
+    assert_eq!(found + fee(&with_alice, &ours) + fee(&with_bob, &theirs), before.lightning_sat);
     // The lost wallet had already paid the fee of our commitment's child.
     assert!(found - scene.balance().await.unwrap().onchain_confirmed_sat < 5_000);
 }
@@ -192,11 +194,10 @@ async fn p6_an_htlc_that_we_took_back_before_the_loss_is_recovered() {
     assert_eq!(sum_sat(v1::LedgerEntryKind::Recovery), claimed_sat, "{entries:#?}");
 }
 
-/// The channel with alice has anchors, the one with bob has none.
+/// The channel with alice has anchors, the one with bob has none. We have opened both.
 async fn scene() -> Scene {
     let names = ["alice", "bob"];
     let builder = Deployment::builder().replicas(2).counterparties(&names).durable(false).without_anchors(&["bob"]);
-    let builder = builder.without(Protection::Places, "bob opens a channel without anchors");
     let scene = Scene::start(builder).await.unwrap().open_channels().await.unwrap();
     let (with_alice, with_bob) =
         (scene.channel_with(scene.alice()).await.unwrap(), scene.channel_with(scene.bob()).await.unwrap());

@@ -8,7 +8,7 @@ use bitcoin::{
     Amount,
     hashes::{Hash, sha256},
 };
-use holdfast_local::{Builder, Deployment, Probe, Protection};
+use holdfast_local::{Deployment, Probe};
 use holdfast_proto::{
     Message,
     error::Error,
@@ -113,19 +113,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_takeover_returns_the_grant_of_a_payment_that_was_never_stored() -> Result<()> {
-    a_takeover_returns_the_grant(Deployment::builder()).await
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn without_a_bound_a_takeover_returns_the_grant_too() -> Result<()> {
-    a_takeover_returns_the_grant(
-        Deployment::builder().without(Protection::Bound, "older nodes count the allowance differently"),
-    )
-    .await
-}
-
-async fn a_takeover_returns_the_grant(builder: Builder) -> Result<()> {
-    let scene = Scene::start(builder.replicas(1).durable(false)).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "100000sat"]);
     let payment = |byte| Payment { payment_hash: vec![byte; 32], amount_msat: 100_000_000 };
     // This order is for another hash, so each payment needs the whole allowance.

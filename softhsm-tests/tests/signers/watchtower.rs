@@ -9,7 +9,7 @@ use std::{
 };
 
 use bitcoin::{Address, Amount, OutPoint, Transaction, secp256k1::PublicKey};
-use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Protection, Signer, market::Market, web};
+use holdfast_local::{Counterparty, Deployment, Outcome, Probe, Signer, market::Market, web};
 use holdfast_proto::{
     identity::Role,
     node::v1,
@@ -17,7 +17,7 @@ use holdfast_proto::{
     tls::{self, Credentials},
 };
 use holdfast_softhsm_tests::{
-    PROMPT, Scene,
+    PROMPT, Scene, add_to_configuration,
     cluster::copy,
     onchain::{ANCHOR_SAT, Ledger, outpoint, output_of},
 };
@@ -31,8 +31,6 @@ const RESERVE_SAT: u64 = 300_000;
 #[tokio::test(flavor = "multi_thread")]
 async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     let builder = Deployment::builder().replicas(2).signers(2).counterparties(&["alice", "bob", "carol"]);
-    let builder =
-        builder.without(Protection::Bound, "on older nodes, the watchtower waits six blocks before it punishes");
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     start_watchtowers(&scene).await;
     let scene = scene.open_channels().await.unwrap();
@@ -47,7 +45,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
     scene.replicas().iter().for_each(|replica| replica.kill().unwrap());
 
     let breach = publish(&scene, carol, &old, node_id, to_carol).await;
-    scene.bitcoind().mine(7).await.unwrap();
+    scene.bitcoind().mine(1).await.unwrap();
     let largest = breach.output.iter().map(|output| output.value.to_sat()).max().unwrap();
     confirm_spender(&scene, "the penalty", output_of(&breach, largest)).await;
     // Then one signer is enough.
@@ -81,8 +79,7 @@ async fn the_signers_punish_a_breach_and_take_back_an_overdue_forward() {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_a_bound_the_watchtower_punishes_first() {
     let builder = Deployment::builder().replicas(1).counterparties(&["alice", "carol"]);
-    let builder = builder.without(Protection::Watchtower, "the test turns it on and off");
-    let scene = Scene::start(builder.durable(false)).await.unwrap();
+    let scene = Scene::start(builder.signers_without_bitcoind().durable(false)).await.unwrap();
     let blind = fs::read(scene.signer().configuration()).unwrap();
     start_watchtowers(&scene).await;
     let (alice, carol, node_id) = (scene.alice(), scene.counterparty("carol"), scene.node_id().await.unwrap());
@@ -198,9 +195,7 @@ async fn p6_the_watchtower_claims_a_deposit_when_the_days_fees_are_used_up() {
     let scene = Scene::start(builder.durable(false)).await.unwrap();
     start_watchtowers(&scene).await;
     scene.signer().kill().unwrap();
-    let configuration = fs::read_to_string(scene.signer().configuration()).unwrap();
-    let poor = configuration.replace("max_daily_loss_sat", "onchain_daily_deadline_fee_sat = 1\nmax_daily_loss_sat");
-    fs::write(scene.signer().configuration(), poor).unwrap();
+    add_to_configuration(scene.signer().configuration(), "rules.onchain_daily_deadline_fee_sat = 1").unwrap();
     scene.signer().start().await.unwrap();
     let scene = scene.open_channels().await.unwrap();
     let (alice, (_, mut client)) = (scene.alice(), scene.leader().await.unwrap());

@@ -44,7 +44,7 @@ const EXCEPTIONS: &[Exception] = &[
     },
     Exception {
         commit: Some("88b5f24"),
-        field: "/failure",
+        field: "/failure_reason",
         allows: |then, now| then.is_string() && now.is_string(),
         reason: "0.2 has reworded the failures",
     },
@@ -55,9 +55,7 @@ pub fn compare(commit: &str, path: &str, then: &Value, now: &Value, values: bool
     match (then, now) {
         (Value::Object(then), Value::Object(now)) => {
             for (key, then) in then {
-                // Version 0.1 had one key for offers and refunds.
-                let is_refund = key == "offer" && then.as_str().is_some_and(|text| text.starts_with("lnr1"));
-                match now.get(if is_refund { "refund" } else { key }) {
+                match now.get(key) {
                     Some(now) => compare(commit, &format!("{path}/{key}"), then, now, values, found),
                     None => found.push(format!("{path}/{key} is missing")),
                 }

@@ -3,14 +3,15 @@
 //! - `fixtures/<commit>.tar.gz` has the database, the signer's folder with its guard and sealed seed, shares of the seed, a
 //!   channel backup, the block chain and the storage of the peer, alice. From d57b3a5 on, it also has the gateway's tokens and
 //!   answers, and the folders of `holdfast init`. All keys in it are for regtest.
-//! - `fixtures/<commit>.jsonl` has commands, and what the release answered to them.
+//! - `fixtures/<commit>.jsonl` has commands, and what the release answered to them. Both use today's names of commands
+//!   and keys.
 
 use std::{
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
 
-use holdfast_local::{Custody, Deployment, Protection, programs::Programs};
+use holdfast_local::{Custody, Deployment, programs::Programs};
 use holdfast_softhsm_tests::Scene;
 use ldk_node::lightning_types::payment::PaymentPreimage;
 use serde_json::{Value, json};
@@ -20,9 +21,6 @@ use tokio::task::block_in_place;
 pub const OUTBOUND: PaymentPreimage = PaymentPreimage([1; 32]);
 pub const INBOUND: PaymentPreimage = PaymentPreimage([2; 32]);
 pub const HELD_MSAT: u64 = 7_000_000;
-
-/// Ends the name of a fixture whose node ran with the defaults of 0.8, and has a channel without anchors.
-pub const UNPROTECTED: &str = "-unprotected";
 
 /// The archive's content, relative to the deployment's folder.
 pub const FILES: [&str; 10] = [
@@ -42,21 +40,13 @@ pub fn file(commit: &str, extension: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/upgrades/fixtures/{commit}.{extension}"))
 }
 
-/// The deployment that writes or opens the fixture with this name.
+/// The deployment that writes or opens the fixture with this name. It is the standard node, whatever the fixture's node lacked.
 pub async fn install(programs: Programs, name: &str) -> Scene {
-    let mut builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File);
-    if name.ends_with(UNPROTECTED) {
-        builder = builder.without_anchors(&["alice"]);
-    }
-    builder = match name {
-        "a3731d0" => builder.admin_gateways(),
-        _ => builder.without(Protection::All, "the fixture was written without them"),
-    };
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File).admin_gateways();
+    let builder = builder.without_anchors(if name.ends_with("-unprotected") { &["alice"] } else { &[] });
     // The fixture's events must not expire.
     let builder = builder.durable(false).default_allowance().node_tables("[events]\nkeep_days = 36500\n");
-    let scene = Scene::install(builder, programs).await.unwrap();
-    crate::upgrades::configure_as_released(&scene);
-    scene
+    Scene::install(builder, programs).await.unwrap()
 }
 
 /// Runs a line of `holdfast`, or of `holdfast-signer` if it begins so, with `--json`. `$HERE` is the deployment's folder.

@@ -4,7 +4,7 @@ use std::{fs, time::SystemTime};
 
 use bitcoin::{Block, consensus::encode::deserialize_hex};
 use holdfast_local::{Outcome, Probe, process::Launch, programs::Programs};
-use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
+use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
@@ -55,11 +55,6 @@ async fn p8_a_node_of_a8d6b7c_continues() {
     continues("a8d6b7c").await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn p8_a_node_of_a8d6b7c_opens_with_the_setting_that_moves_history() {
-    continues_with("a8d6b7c", "commits.move_history = true").await;
-}
-
 /// Schema 38, with moved history, and a guard with a loss bound and places.
 #[tokio::test(flavor = "multi_thread")]
 async fn p8_a_node_of_a3731d0_continues() {
@@ -73,12 +68,7 @@ async fn p8_an_unprotected_node_of_a3731d0_continues() {
 }
 
 async fn continues(commit: &str) {
-    continues_with(commit, "").await;
-}
-
-async fn continues_with(commit: &str, settings: &str) {
     let scene = fixture::install(Programs::find().unwrap(), commit).await;
-    add_to_configuration(scene.replicas()[0].configuration(), settings).unwrap();
     unpack(&scene, commit).await;
     scene.start_holdfast().await.unwrap();
     let backup: Value = serde_json::from_slice(&fs::read(scene.folder().join("channel-backup.json")).unwrap()).unwrap();
@@ -146,7 +136,7 @@ async fn payments_in_flight_end_and_new_ones_flow(scene: &Scene, commit: &str) {
     if commit == "88b5f24" {
         confirm_the_channel(scene, before.capacity_sat).await;
     }
-    assert_eq!(ok(scene, &format!("settle --preimage {INBOUND}"))["status"], "succeeded");
+    assert_eq!(ok(scene, &format!("invoice settle --preimage {INBOUND}"))["status"], "succeeded");
     assert!(matches!(alice.outcome(INBOUND.into(), PROMPT).await.unwrap(), Outcome::Succeeded { .. }));
     scene.whole_payment(&PaymentHash::from(OUTBOUND).to_string()).await.unwrap();
 
@@ -155,7 +145,7 @@ async fn payments_in_flight_end_and_new_ones_flow(scene: &Scene, commit: &str) {
     let after = scene.balances().await.unwrap().totals["ours"];
     assert_eq!(after, before.outbound_msat.unsigned_abs() + HELD_MSAT - 2_000_000);
 
-    ok(scene, &format!("close {}", before.user_channel_id));
+    ok(scene, &format!("channel close {}", before.channel_id));
     let closes = async || Ok(Probe::when(!alice.closed().is_empty(), alice.closed(), || "it is open".into()));
     let closed = scene.wait_for("the channel to close", PROMPT, closes).await.unwrap();
     assert!(closed[0].contains("cooperatively"), "{closed:?}");

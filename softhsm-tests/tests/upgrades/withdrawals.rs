@@ -2,19 +2,15 @@
 
 use anyhow::{Result, bail, ensure};
 use bitcoin::{Address, Amount, Txid};
-use holdfast_local::{Probe, market::miner, programs::Programs};
+use holdfast_local::{Deployment, Probe, market::miner, programs::Programs};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
     coins::scan,
     rest::{Rest, text},
 };
 use serde_json::json;
-use tempfile::TempDir;
 
-use super::{
-    is_before, release,
-    rolling::{as_released, install, install_node},
-};
+use super::rolling::{install_all, install_release};
 use crate::{
     money_on_chain::withdrawal_histories::{
         clients::{Answer, Clients, Request},
@@ -29,7 +25,7 @@ use crate::{
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
 async fn p2_withdrawals_that_a_release_has_begun_in_a_fee_spike_are_paid_once() -> Result<()> {
-    let Some((_folder, scene)) = install_release().await? else { return Ok(()) };
+    let (_folder, scene) = install_release(Deployment::builder().replicas(1)).await?;
     scene.explain(Box::pin(upgrade_in_a_spike(&scene)).await)
 }
 
@@ -55,14 +51,11 @@ async fn upgrade_in_a_spike(scene: &Scene) -> Result<()> {
     let stuck = shop.send(&[200_000], Rate::Floor).await?;
     let mempool = scene.bitcoind().mempool().await?;
     ensure!(chain.iter().chain([&evicted]).all(|(_, txid)| !mempool.contains(txid)), "the spike has not evicted all");
-    // Version 0.6 signs these before bitcoind rejects them, which ties their orders. Earlier signers know no ties.
     let mut rejected = Vec::new();
-    if !is_before("0.6") {
-        for (sat, rate) in [(1_900_000, Rate::Lowest), (900_000, Rate::Lowest), (10_000_000, Rate::Price(1))] {
-            let key = shop.add(&[sat]);
-            ensure!(matches!(shop.ask(key, rate).await?, Answer::Refused(_)), "the release has not refused {key}");
-            rejected.push(key);
-        }
+    for (sat, rate) in [(1_900_000, Rate::Lowest), (900_000, Rate::Lowest), (10_000_000, Rate::Price(1))] {
+        let key = shop.add(&[sat]);
+        ensure!(matches!(shop.ask(key, rate).await?, Answer::Refused(_)), "the release has not refused {key}");
+        rejected.push(key);
     }
 
     upgrade(scene).await?;
@@ -72,9 +65,7 @@ async fn upgrade_in_a_spike(scene: &Scene) -> Result<()> {
         ensure!(shop.txid(*key, Rate::Price(1)).await? == *txid, "the upgrade has changed the txid of {key}");
     }
     // The first rejected one finds its coin free. A new withdrawal takes the second's, and the merge replaces the third's.
-    if let Some(&key) = rejected.first() {
-        accepted.push((key, shop.relayed(key, Rate::Price(1)).await?));
-    }
+    accepted.push((rejected[0], shop.relayed(rejected[0], Rate::Price(1)).await?));
     accepted.push(shop.send(&[900_000], Rate::Price(1)).await?);
     for ((_, txid), chain) in [(chain[1], true), (evicted, false), (stuck, false)] {
         let bump = Request::Bump { txid, chain, rate: shop.network.rate(Rate::Price(2)) };
@@ -106,7 +97,7 @@ async fn upgrade_in_a_spike(scene: &Scene) -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
 async fn p2_a_batch_that_waits_for_its_second_approval_during_an_upgrade_is_paid_once() -> Result<()> {
-    let Some((_folder, scene)) = install_release().await? else { return Ok(()) };
+    let (_folder, scene) = install_release(Deployment::builder().replicas(1)).await?;
     scene.start_holdfast().await?;
     scene.fund_all(2, Amount::from_sat(5_000_000)).await?;
     let gateway = quorum::set_up(&scene).await?;
@@ -236,21 +227,6 @@ async fn in_mempool(scene: &Scene, txid: Txid) -> Result<()> {
     scene.wait_for(&format!("bitcoind to take {txid}"), PROMPT, is_there).await
 }
 
-/// Returns a node with keys that does not run yet, and the folder of its programs.
-async fn install_release() -> Result<Option<(TempDir, Scene)>> {
-    if is_before("0.4") {
-        println!("skipped: this release's `init` writes no gateway with a cap");
-        return Ok(None);
-    }
-    let folder = tempfile::tempdir()?;
-    let installed = Programs::in_folder(folder.path());
-    install_all(&Programs::in_folder(&release()), &installed);
-    let builder = as_released().replicas(1).counterparties(&[]).durable(false);
-    let scene = Scene::install(builder, installed).await?;
-    scene.create_keys().await?;
-    Ok(Some((folder, scene)))
-}
-
 /// Upgrades the signer, and then the replica. The caller restarts their gateway.
 async fn upgrade(scene: &Scene) -> Result<()> {
     install_all(&Programs::find()?, scene.programs());
@@ -258,10 +234,4 @@ async fn upgrade(scene: &Scene) -> Result<()> {
     scene.signer().start().await?;
     scene.restart_replicas().await?;
     scene.synced().await
-}
-
-fn install_all(programs: &Programs, installed: &Programs) {
-    install(&programs.signer, &installed.signer);
-    install(&programs.gateway, &installed.gateway);
-    install_node(programs, installed);
 }

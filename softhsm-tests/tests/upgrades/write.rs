@@ -9,32 +9,20 @@ use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
 
-use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, UNPROTECTED, ok, run};
+use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "a part of `make release-fixtures`"]
 async fn write_the_fixture_of_a_release() {
-    write("").await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "a part of `make release-fixtures`"]
-async fn write_the_fixture_of_a_release_without_protections() {
-    write(UNPROTECTED).await;
-}
-
-async fn write(suffix: &str) {
     let programs = crate::upgrades::release();
-    let commit = &format!("{}{suffix}", programs.file_name().unwrap().display());
+    let commit = programs.file_name().unwrap().to_str().unwrap();
     assert!(!fixture::file(commit, "tar.gz").exists(), "{commit} has a fixture, which must stay as it is");
     let scene = fixture::install(Programs::in_folder(&programs), commit).await;
     scene.create_keys().await.unwrap();
     scene.start_holdfast().await.unwrap();
     let writer = Writer { scene: &scene, keyed: RefCell::default() };
     writer.open_a_channel().await;
-    if suffix != UNPROTECTED {
-        writer.move_history().await;
-    }
+    writer.move_history().await;
     writer.pay_and_be_paid().await;
     super::gateway::record(&scene).await.unwrap();
     super::init::record(&scene).unwrap();

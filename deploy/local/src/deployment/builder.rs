@@ -9,7 +9,7 @@ use tempfile::TempDir;
 
 use super::{
     Deployment, Folder, Settings,
-    protections::{Differences, GATEWAY, Protection},
+    protections::{Differences, GATEWAY},
     saved,
 };
 use crate::{
@@ -176,9 +176,15 @@ impl Builder {
         self
     }
 
-    /// Turns a protection of the standard node off. `reason` says why the test cannot run with it, or what it guards.
-    pub fn without(mut self, protection: Protection, reason: &'static str) -> Self {
-        self.differences.without.push((protection, reason));
+    /// Leaves `[bitcoind]` out of the signers' configurations, so that only the leader acts on chain.
+    pub fn signers_without_bitcoind(mut self) -> Self {
+        self.differences.signers_lack_bitcoind = true;
+        self
+    }
+
+    /// Writes only addresses and keys, as an operator does who does not use `holdfast init`. The programs' own defaults apply.
+    pub fn configured_by_hand(mut self) -> Self {
+        self.differences.is_by_hand = true;
         self
     }
 

@@ -29,8 +29,8 @@ use holdfast_proto::{
 };
 use tempfile::TempDir;
 
+pub use self::builder::Builder;
 use self::protections::{Differences, Protections};
-pub use self::{builder::Builder, protections::Protection};
 use crate::{
     bitcoind::Bitcoind,
     counterparty::Counterparty,
@@ -294,10 +294,7 @@ impl Deployment {
                 let state = if p.is_running() { "running" } else { "ended" };
                 format!("--- {} ({state}), {}\n{}\n", p.name(), p.log().display(), p.log_tail(12))
             });
-            let without = self.settings.differences.without.iter();
-            let without: String =
-                without.map(|(what, why)| format!("the node runs without {what:?}: {why}\n")).collect();
-            let told = anyhow!("{error:#}\n{without}the last lines of each log:\n{}", processes.collect::<String>());
+            let told = anyhow!("{error:#}\nthe last lines of each log:\n{}", processes.collect::<String>());
             if is_unanswered(&error) { unanswered(told) } else { told }
         })
     }

@@ -3,7 +3,7 @@
 use std::{fs, path::Path};
 
 use anyhow::{Context, Result};
-use toml::{Table, Value};
+use toml::Table;
 
 use crate::{
     Bitcoind,
@@ -23,32 +23,15 @@ const NODE_SITE: [&str; 7] = ["network", "tls", "postgres", "signer", "bitcoind"
 const GATEWAY_SITE: [&str; 4] = ["replicas", "api", "health", "tls"];
 const CLI_SITE: [&str; 5] = ["endpoints", "signers", "certificate", "key", "ca"];
 
-/// A protection of the standard node, which [`Builder::without`](crate::Builder::without) turns off.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protection {
-    /// The loss bound, with the signers' other rules that need it.
-    Bound,
-    /// The limit on channels that nobody has ordered. It also keeps out channels without anchors.
-    Places,
-    /// The signers' own bitcoind.
-    Watchtower,
-    /// Every protection. Each program then has only its own defaults, as on a node from before version 0.4.
-    All,
-}
-
-/// How a deployment differs from the standard node.
+/// Where a deployment's settings come from.
 #[derive(Debug, Default)]
 pub(super) struct Differences {
     /// Keys to add to `machines.toml`, as TOML. Later ones replace earlier ones.
     pub settings: Vec<String>,
-    /// The protections that are off, each with its reason.
-    pub without: Vec<(Protection, &'static str)>,
-}
-
-impl Differences {
-    fn lacks(&self, protection: Protection) -> bool {
-        self.without.iter().any(|(lacking, _)| *lacking == protection)
-    }
+    /// Whether the signers lack the table `[bitcoind]`, and so are no watchtowers.
+    pub signers_lack_bitcoind: bool,
+    /// Whether the configurations have only addresses and keys.
+    pub is_by_hand: bool,
 }
 
 /// Keys to add to the programs' configurations.
@@ -63,20 +46,13 @@ pub(super) struct Protections {
 impl Protections {
     /// `cli` writes into `<folder>/protections`. The watchtower uses `bitcoind`.
     pub(super) fn new(differences: &Differences, cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
-        if differences.lacks(Protection::All) {
-            anyhow::ensure!(differences.settings.is_empty(), "a node without any protection has no machines.toml");
+        if differences.is_by_hand {
+            anyhow::ensure!(differences.settings.is_empty(), "a node that is configured by hand has no machines.toml");
             return Ok(Self::default());
         }
         let mut this = Self::from_init(&differences.settings, cli, folder, bitcoind)?;
-        if differences.lacks(Protection::Watchtower) {
+        if differences.signers_lack_bitcoind {
             this.signer.remove("bitcoind");
-        }
-        let rules = this.signer.get_mut("rules").and_then(Value::as_table_mut).context("init has written no rules")?;
-        if differences.lacks(Protection::Bound) {
-            rules.retain(|key, _| !["max_daily_loss_sat", "daily_repayments_sat", "channel_places"].contains(&key));
-        }
-        if differences.lacks(Protection::Places) {
-            rules.remove("channel_places");
         }
         Ok(this)
     }

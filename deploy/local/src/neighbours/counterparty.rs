@@ -118,6 +118,11 @@ impl Counterparty {
         &self.inner.recipe.name
     }
 
+    /// Whether its channels have anchors.
+    pub fn has_anchors(&self) -> bool {
+        self.inner.recipe.habits.anchors
+    }
+
     /// The `ldk-node` itself, for calls that have no method here. They block. Panics between `halt` and `resume`.
     pub fn node(&self) -> Arc<Node> {
         self.running().unwrap_or_else(|| panic!("{} is halted", self.name()))
