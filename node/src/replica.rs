@@ -63,7 +63,10 @@ use holdfast_store::{
     postgres::{self, PgReader, StoreError},
 };
 use holdfast_wallet::Destinations;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::{
+    sync::{mpsc, oneshot, watch},
+    time::timeout,
+};
 
 use chain::RecentChain;
 use crash::CrashReporter;
@@ -265,11 +268,16 @@ impl Replica {
 
     /// Hands over the lead, if this replica has it. Call this before the process exits.
     pub async fn shutdown(&self) {
-        if self.node().is_some()
-            && let Err(error) = self.hand_over().await
-        {
+        if self.node().is_none() {
+            self.announce_departure().await;
+        } else if let Err(error) = self.hand_over().await {
             tracing::warn!(%error, "cannot hand over");
         }
+    }
+
+    /// Keeps the other replicas' status pages from showing this one as down. That is worth only a short wait.
+    async fn announce_departure(&self) {
+        let _ = timeout(Duration::from_millis(200), self.reader.announce_departure(&self.name)).await;
     }
 
     /// The node, while this replica leads.
@@ -369,6 +377,7 @@ impl Replica {
         HAS_HANDED_OVER.store(true, Ordering::SeqCst);
         leadership.release().await;
         tracing::info!(term, "handed over");
+        self.announce_departure().await;
         if let Some(answer) = answer {
             // The caller may have disconnected.
             let _ = answer.send(term);

@@ -10,7 +10,7 @@ use holdfast_hub::{FrontInfo, FrontState};
 use holdfast_signer_client::v1::GetNodeInfoResponse;
 use holdfast_store::postgres::{PgServer, ReplicaRow};
 
-/// No configuration lists the replicas and fronts, so one that was removed on purpose looks like one that has died.
+/// No configuration lists the replicas and fronts, so one that has died is shown only for this long.
 const REMEMBERED: Duration = Duration::from_secs(3600);
 
 /// The machines of one kind that are there, or were until recently.
@@ -20,12 +20,20 @@ pub(super) struct Roster(BTreeMap<String, (Member, Instant)>);
 impl Roster {
     /// `present` is `None` if this replica cannot see the machines now.
     pub(super) fn note(&mut self, present: Option<Vec<Member>>, now: Instant) {
-        self.0.retain(|_, (_, seen)| now.duration_since(*seen) < REMEMBERED);
+        // A front that was draining has left on purpose.
+        self.0.retain(|_, (member, seen)| {
+            member.state != MemberState::Draining && now.duration_since(*seen) < REMEMBERED
+        });
         for (member, seen) in self.0.values_mut() {
             member.state = if present.is_some() { MemberState::Down } else { MemberState::Unknown };
             member.detail = format!("last seen {} s ago", now.duration_since(*seen).as_secs());
         }
         self.0.extend(present.into_iter().flatten().map(|member| (member.name.clone(), (member, now))));
+    }
+
+    /// Removes machines that have stopped on purpose.
+    pub(super) fn forget(&mut self, names: &[String]) {
+        self.0.retain(|name, _| !names.contains(name));
     }
 
     pub(super) fn members(self) -> Vec<Member> {
@@ -98,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_has_left_is_down_until_it_is_forgotten() {
+    fn a_machine_that_has_vanished_is_down_until_it_is_forgotten() {
         let mut roster = Roster::default();
         let start = Instant::now();
         for (seconds, present, shown) in [
@@ -106,6 +114,8 @@ mod tests {
             (1, None, vec![Unknown]),
             (2, Some(vec![]), vec![Down]),
             (3600, Some(vec![]), vec![]),
+            (3601, Some(vec![Member::new("a", Draining, "")]), vec![Draining]),
+            (3602, Some(vec![]), vec![]),
         ] {
             roster.note(present, start + Duration::from_secs(seconds));
             assert_eq!(states(&roster.clone().members()), shown);
@@ -118,6 +128,26 @@ mod tests {
         let whole = |away| Part { name: "postgres".into(), away, took: None };
         assert_eq!(states(&postgres(&[], &whole(None), examined.clone())), [Primary, Standby]);
         assert_eq!(states(&postgres(&[], &whole(Some("refused".into())), examined)), [Down, Primary, Standby]);
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_replica_that_has_stopped_on_purpose_is_not_down() {
+        let server = Server::quick().await;
+        let [ours, stopping, crashing] = [(); 3].map(|()| PgReader::new(server.config()));
+        let mut roster = Roster::default();
+        let mut look = async || {
+            roster.note(Some(replicas(ours.activity("a").await.unwrap().other_replicas, None)), Instant::now());
+            roster.forget(&ours.departures().await.unwrap());
+            Vec::from_iter(roster.clone().members().into_iter().map(|member| (member.name, member.state)))
+        };
+        stopping.activity("b").await.unwrap();
+        crashing.activity("c").await.unwrap();
+        assert_eq!(look().await.len(), 2);
+
+        stopping.announce_departure("b").await.unwrap();
+        drop(crashing);
+        let only_the_crash_shows = async { while look().await != [("c".to_owned(), Down)] {} };
+        tokio::time::timeout(Duration::from_secs(20), only_the_crash_shows).await.unwrap();
     }
 
     #[tokio::test(flavor = "multi_thread")]

@@ -120,6 +120,10 @@ impl Replica {
                 Ok(_) => self.reader.activity(&self.name).await.ok(),
                 Err(_) => None,
             };
+            let departed = match activity {
+                Some(_) => self.reader.departures().await.unwrap_or_default(),
+                None => Vec::new(),
+            };
             let is_locked = activity.as_ref().is_some_and(|activity| activity.leader_waits_for_table);
             let bytes = match round.is_multiple_of(SIZE_EVERY) && checked.is_ok() {
                 true => self.reader.database_bytes().await.ok(),
@@ -137,6 +141,7 @@ impl Replica {
                 health.asking_since = None;
                 health.table_locked_since = is_locked.then(|| health.table_locked_since.unwrap_or_else(Instant::now));
                 health.other_replicas.note(others, Instant::now());
+                health.other_replicas.forget(&departed);
                 health.fronts.note(fronts, Instant::now());
                 health.took = postgres.1;
                 health.database_bytes = bytes.or(health.database_bytes);

@@ -3,8 +3,8 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::poll_fn;
@@ -79,6 +79,7 @@ pub struct Session {
     driver: AbortHandle,
     tasks: JoinSet<()>,
     warned: Arc<AtomicBool>,
+    notifications: Arc<Mutex<Vec<String>>>,
     earlier_stalls: u64,
 }
 
@@ -160,10 +161,14 @@ impl Session {
     {
         let warned = Arc::new(AtomicBool::new(false));
         let flag = warned.clone();
+        let notifications = Arc::new(Mutex::new(Vec::new()));
+        let inbox = notifications.clone();
         let mut tasks = JoinSet::new();
         let driver = tasks.spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-                if let AsyncMessage::Notice(notice) = message {
+                if let AsyncMessage::Notification(notification) = &message {
+                    inbox.lock().unwrap_or_else(PoisonError::into_inner).push(notification.payload().to_owned());
+                } else if let AsyncMessage::Notice(notice) = message {
                     // `severity` is in the server's language.
                     if notice.parsed_severity() == Some(Severity::Warning) {
                         flag.store(true, Ordering::Release);
@@ -181,6 +186,7 @@ impl Session {
             driver,
             tasks,
             warned,
+            notifications,
             earlier_stalls: STALLS.load(Ordering::Relaxed),
         }
     }
@@ -198,6 +204,11 @@ impl Session {
     /// connections, and a payment that uses several would wait for one after the other.
     pub fn is_doubtful(&self) -> bool {
         self.client.is_closed() || self.earlier_stalls != STALLS.load(Ordering::Relaxed)
+    }
+
+    /// The payloads that have arrived since the last call, on the channels that this session has named in `LISTEN`.
+    pub fn take_notifications(&self) -> Vec<String> {
+        std::mem::take(&mut self.notifications.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Whether the server has sent a warning, perhaps that a commit did not wait for its synchronous standby. A warning arrives

@@ -1,6 +1,7 @@
 //! Shows a replica what the other sessions do, for its health and its status page. Nothing here decides who leads.
 //!
 //! Each replica adds its name to the `application_name` of its reading session. That writes nothing, and ends with the session.
+//! A session ends in the same way whether its replica has crashed or was stopped, so one that stops sends a notification.
 
 use holdfast_model::ReadError;
 use tokio_postgres::{Row, types::Type};
@@ -13,6 +14,9 @@ use super::{
 pub(super) const PREFIX: &str = "holdfast-read ";
 /// Postgres keeps 63 bytes of an `application_name`.
 const NAME_BYTES: usize = 63 - PREFIX.len();
+
+/// The channel on which a replica that stops sends its name.
+const DEPARTURES: &str = "holdfast_departures";
 
 /// Each replica runs this every second, so it is one statement.
 ///
@@ -77,5 +81,17 @@ impl PgReader {
         };
         let activity = self.rows_typed(ACTIVITY, &params, decode).await?.pop();
         activity.ok_or_else(|| ReadError::Broken("Postgres gave no row about its sessions".into()))
+    }
+
+    /// Tells the other replicas that this one stops on purpose, and takes its session off their lists.
+    pub async fn announce_departure(&self, name: &str) -> Result<(), ReadError> {
+        let sql = "SELECT set_config('application_name', 'holdfast-leaving', false), pg_notify($1, $2)";
+        let name = ReplicaRow::shortened(name);
+        self.rows_typed(sql, &[(&DEPARTURES, Type::TEXT), (&name, Type::TEXT)], |_| Ok(())).await.map(drop)
+    }
+
+    /// The shortened names of the replicas that have stopped on purpose since the last call.
+    pub async fn departures(&self) -> Result<Vec<String>, ReadError> {
+        self.notifications(DEPARTURES).await
     }
 }

@@ -50,6 +50,7 @@ struct Connection {
     session: Session,
     lookups: Lookups,
     sequences_checked: OnceCell<()>,
+    listens: OnceCell<()>,
 }
 
 impl Connection {
@@ -382,6 +383,18 @@ impl PgReader {
         .await
     }
 
+    /// The payloads that `channel` has carried since the last call. A reader listens to only one channel, from the first
+    /// call on each connection to a primary.
+    pub(super) async fn notifications(&self, channel: &str) -> Result<Vec<String>, ReadError> {
+        let on = self.session(&self.main, false).await?;
+        if !on.is_to_standby() {
+            let sql = format!("LISTEN {channel}");
+            let listen = async { Ok(on.listens.get_or_try_init(|| on.session.client.batch_execute(&sql)).await?) };
+            answered(&self.config, QUERY, listen).await.map_err(read_error)?;
+        }
+        Ok(on.session.take_notifications())
+    }
+
     /// Tries once more with a new connection if the query fails.
     async fn ask<A>(&self, link: &Link, query: impl Fn(Arc<Connection>) -> A) -> Result<Vec<Row>, ReadError>
     where
@@ -409,8 +422,12 @@ impl PgReader {
             _ => {
                 let runtime = self.runtime.clone().unwrap_or_else(Handle::current);
                 let connected = link.connector.connect(&self.config, &runtime).await.map_err(read_error)?;
-                let connection =
-                    Connection { session: connected, lookups: Lookups::default(), sequences_checked: OnceCell::new() };
+                let connection = Connection {
+                    session: connected,
+                    lookups: Lookups::default(),
+                    sequences_checked: OnceCell::new(),
+                    listens: OnceCell::new(),
+                };
                 Ok(current.insert(Arc::new(connection)).clone())
             }
         }
