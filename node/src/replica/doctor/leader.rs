@@ -18,6 +18,8 @@ pub(super) struct Facts {
     /// Whether only a payment from the wallet has proved that.
     pub has_only_unknown_payment: bool,
     pub is_loss_undecided: bool,
+    /// Whether the wallet gives out no address, because a snapshot has lost the newest ones.
+    pub needs_newest_address: bool,
     /// Whether the node waits for its peers after a long absence.
     pub is_listening: bool,
     pub difference_msat: i64,
@@ -66,6 +68,9 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         all.push(
             UNDECIDED.found("postgres", "lost commits may have carried out requests that the signers do not know"),
         );
+    }
+    if facts.needs_newest_address {
+        all.push(ADDRESSES_LOST.found("wallet", "a snapshot has lost the addresses that were given out since"));
     }
     for v1::QuarantineEntry { name, crash, .. } in &facts.quarantine.entries {
         all.push(match name.parse() {
@@ -208,8 +213,15 @@ const LISTENING: Check = Check {
 const UNDECIDED: Check = Check {
     name: "database-undecided",
     severity: Outage,
-    risk: "payments without an order wait, and lookups of unknown payments fail",
+    risk: "new withdrawals and payments without an order wait, and lookups of unknown payments fail",
     remedy: "compare your books, and run `holdfast database decide --rest --failed`: docs/how-to/recover.md",
+};
+const ADDRESSES_LOST: Check = Check {
+    name: "addresses-lost",
+    severity: Risk,
+    risk: "the node gives out no deposit address",
+    remedy: "name the newest one in your books, with `holdfast database accept-loss --newest-address ADDRESS`: \
+        docs/how-to/recover.md",
 };
 const LOST: Check = Check {
     name: "channels-lost",
@@ -364,6 +376,7 @@ mod tests {
             (|it| it.has_standby = Some(false), "replica-single"),
             (|it| it.database_behind = Some("lost commits".into()), "database-behind"),
             (|it| it.is_loss_undecided = true, "database-undecided"),
+            (|it| it.needs_newest_address = true, "addresses-lost"),
             (|it| it.is_listening = true, "listening"),
             (|it| it.difference_msat = 1, "ledger"),
             (|it| it.balance = None, "reserve-unchecked"),
@@ -378,6 +391,7 @@ mod tests {
                 database_behind: None,
                 has_only_unknown_payment: false,
                 is_loss_undecided: false,
+                needs_newest_address: false,
                 is_listening: false,
                 difference_msat: 0,
                 balance,

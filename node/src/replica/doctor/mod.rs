@@ -335,6 +335,7 @@ impl Replica {
         let (database_behind, difference_msat) = (node.restore().behind(), node.ledger.latest_check().difference_msat);
         let has_only_unknown_payment = node.restore().has_only_unknown_payment();
         let is_loss_undecided = node.restore().is_undecided();
+        let needs_newest_address = node.restore().needs_newest_address();
         let is_listening = node.restore().is_listening();
         let waiting_withdrawals = node.onchain.waiting_count();
         let stranded_withdrawals = node.onchain.stranded_withdrawals();
@@ -377,6 +378,7 @@ impl Replica {
             database_behind,
             has_only_unknown_payment,
             is_loss_undecided,
+            needs_newest_address,
             is_listening,
             difference_msat,
             balance,
