@@ -217,7 +217,9 @@ mod tests {
         assert_eq!(server.get("/").await.0, 401);
         let open = server.get("/metrics").await.1;
         assert!(open.contains("\nholdfast_leading 1\n") && open.contains("\nholdfast_reserve_low "), "{open}");
-        assert!(!open.contains("_sat") && !open.contains("liquidity") && open.ends_with("# EOF\n"), "{open}");
+        for amount in ["balance_sat", "liquidity_msat", "reserve_sat", "reserve_covers", "htlcs"] {
+            assert!(!open.contains(&format!("holdfast_{amount}")), "{open}");
+        }
 
         let logged_in = "host: localhost\r\nauthorization: Bearer secret";
         assert_eq!(server.get_with(logged_in, "/").await.0, 200);

@@ -90,6 +90,8 @@ pub fn needs_login(metric: &str) -> bool {
     match metric {
         // These are 0 unless the books are wrong.
         "holdfast_ledger_difference_msat" | "holdfast_ledger_unexplained_close_msat" => false,
+        // This follows from the fee market, which is public.
+        "holdfast_claim_fee_rate_sat_per_vb" => false,
         "holdfast_htlcs" | "holdfast_forwards" | "holdfast_forwards_total" => true,
         _ => metric.split('_').any(|word| matches!(word, "sat" | "msat")),
     }

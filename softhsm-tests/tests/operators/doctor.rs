@@ -8,13 +8,14 @@ use holdfast_softhsm_tests::{PROMPT, Scene, add_to_configuration};
 use serde_json::Value;
 
 /// What the test's deployment lacks from the start.
-const ALWAYS: [&str; 6] = [
+const ALWAYS: [&str; 7] = [
     "guard-copies",
     "operator-uncapped",
     "postgres-archive",
     "postgres-checksums",
     "postgres-copies",
     "postgres-durability",
+    "seed-backup",
 ];
 
 #[tokio::test(flavor = "multi_thread")]
