@@ -118,7 +118,7 @@ const DOWN: Check = Check {
     name: "signer-down",
     severity: Outage,
     risk: "payments wait if no other signer works",
-    remedy: "start it; its log says what it lacks: docs/how-to/doctor.md",
+    remedy: "start it; its log says what it lacks: docs/how-to/monitor.md#ask-the-doctor",
 };
 const PAUSED: Check = Check {
     name: "signer-paused",
@@ -136,7 +136,7 @@ const SINGLE: Check = Check {
     name: "signer-single",
     severity: Risk,
     risk: "payments wait while it is down. If its disk has the guard and fails, you must close all channels",
-    remedy: "add a second one: docs/how-to/several-signers.md",
+    remedy: "add a second one: docs/how-to/high-availability.md#several-signers",
 };
 const SLOW: Check = Check {
     name: "signer-slow",
@@ -154,7 +154,7 @@ const UNCONFINED: Check = Check {
     name: "signer-confinement",
     severity: Risk,
     risk: "an attacker who takes over the process can reach more of its machine",
-    remedy: "use a newer kernel: docs/explanation/hardening.md",
+    remedy: "use a newer kernel: docs/how-to/install.md#protect-the-signers-machine",
 };
 const SEALED: Check = Check {
     name: "signer-sealed",
@@ -172,7 +172,7 @@ const GUARD: Check = Check {
     name: "guard-copies",
     severity: Risk,
     risk: "if you lose the guard's machine, you must close all channels",
-    remedy: "add a synchronous standby, and remove `copies` from [guard.postgres]: docs/how-to/several-signers.md",
+    remedy: "add a synchronous standby, and remove `copies` from [guard.postgres]: docs/how-to/high-availability.md#several-signers",
 };
 const WATCHTOWER: Check = Check {
     name: "watchtower",
