@@ -2,6 +2,8 @@
 
 #[path = "documents/alerts.rs"]
 mod alerts;
+#[path = "documents/findings.rs"]
+mod findings;
 #[path = "documents/output/mod.rs"]
 mod output;
 

@@ -6,42 +6,33 @@ use anyhow::{Context, Result, ensure};
 use holdfast_local::{Gateway, web::metric};
 use holdfast_softhsm_tests::Scene;
 
-use super::get;
+use super::{get, reference};
 
-/// Metrics that are served only after their first event, which a healthy deployment never has.
-const WHEN_IT_HAPPENS: [&str; 6] = [
-    "holdfast_signer_client_repeats_total",
-    "holdfast_signer_client_refusals_total",
-    "holdfast_signer_deadline_blocks",
-    "holdfast_forwards_refused_total",
-    "holdfast_htlc_slots_used",
-    "holdfast_quarantined",
-];
-
+/// `HOLDFAST_WRITE_DOCS=1` writes the page.
 pub async fn every_name_is_documented_and_every_documented_name_is_served(
     scene: &Scene,
     gateway: &Gateway,
 ) -> Result<()> {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md"))?;
-    let (replica, rest) = page.split_once("\n## Signer\n").context("no part for the signer")?;
-    let (signer, front) = rest.split_once("\n## Front\n").context("no part for the front")?;
-    let (front, of_gateway) = front.split_once("\n## Gateway\n").context("no part for the gateway")?;
-    let (of_gateway, _) = of_gateway.split_once("\n## Monitor\n").context("no part for the monitor")?;
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/metrics.md");
+    let written = fs::read_to_string(&path)?;
     let (leader, _) = scene.leader().await?;
-    for (documented, served) in [
-        (documented(replica), served(&get(&leader.health(), "/metrics").await?)),
-        (documented(signer), served(&get(&scene.signer().health(), "/metrics").await?)),
-        (documented(front), served(&get(&scene.fronts()[0].health(), "/metrics").await?)),
-        (documented(of_gateway), served(&get(&gateway.health(), "/metrics").await?)),
-    ] {
-        let undocumented: Vec<_> = served.difference(&documented).collect();
-        ensure!(undocumented.is_empty(), "served, and not in docs/reference/metrics.md: {undocumented:?}");
-        let gone: Vec<_> =
-            documented.difference(&served).filter(|(name, _)| !WHEN_IT_HAPPENS.contains(&&**name)).collect();
-        ensure!(gone.is_empty(), "in docs/reference/metrics.md, and not served: {gone:?}");
+    let replica = get(&leader.health(), "/metrics").await?;
+    let signer = get(&scene.signer().health(), "/metrics").await?;
+    let front = get(&scene.fronts()[0].health(), "/metrics").await?;
+    let gateway = get(&gateway.health(), "/metrics").await?;
+    let programs = [("Replica", &*replica), ("Signer", &*signer), ("Peer proxy", &*front), ("Gateway", &*gateway)];
+    let page = reference::page(&programs, &written);
+    if std::env::var_os("HOLDFAST_WRITE_DOCS").is_some() {
+        fs::write(&path, &page)?;
+    } else {
+        let difference = written.lines().zip(page.lines()).find(|(written, served)| written != served);
+        ensure!(
+            written == page,
+            "docs/reference/metrics.md is out of date: run this test with HOLDFAST_WRITE_DOCS=1: {difference:?}"
+        );
     }
     // Alert rules and dashboards use no other metrics.
-    let names: BTreeSet<String> = documented(&page).into_iter().map(|(name, _)| name).collect();
+    let names: BTreeSet<String> = reference::documented(&page).into_keys().collect();
     for file in [
         "alerts.yml",
         "alerts_test.yml",
@@ -107,28 +98,4 @@ pub async fn metrics_match_the_node(scene: &Scene) -> Result<()> {
     ensure!(metric(&standby, "holdfast_term") == Some(info.term as f64), "{standby}");
     ensure!(metric(&standby, "holdfast_balance_sat").is_none(), "a standby knows no balance: {standby}");
     Ok(())
-}
-
-/// Names and types from the first two columns of the page's tables.
-fn documented(page: &str) -> BTreeSet<(String, String)> {
-    page.lines()
-        .filter_map(|line| {
-            let mut cells = line.strip_prefix("| `")?.split('|');
-            let name = cells.next()?.trim().trim_end_matches('`').split('{').next()?.to_owned();
-            Some((name, cells.next()?.trim().to_owned()))
-        })
-        .collect()
-}
-
-/// Names and types from OpenMetrics text, which has them even for metrics without a value.
-fn served(text: &str) -> BTreeSet<(String, String)> {
-    text.lines()
-        .filter_map(|line| line.strip_prefix("# TYPE "))
-        .filter_map(|line| line.split_once(' '))
-        .map(|(name, kind)| match kind {
-            "counter" => (format!("{name}_total"), kind.to_owned()),
-            "info" => (format!("{name}_info"), "gauge".to_owned()),
-            _ => (name.to_owned(), kind.to_owned()),
-        })
-        .collect()
 }

@@ -5,6 +5,7 @@ mod collector;
 mod metrics;
 mod page;
 mod prometheus;
+mod reference;
 mod traces;
 mod trouble;
 
