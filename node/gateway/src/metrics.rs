@@ -84,7 +84,7 @@ impl Metrics {
         registry.register("call_seconds", "How long calls took, other than subscriptions", seconds.clone());
         registry.register("open_calls", "Calls in progress, with subscriptions", open.clone());
         registry.register("connections", "Open connections of clients", connections.clone());
-        registry.register("webhook_deliveries", "Attempts to deliver an event", deliveries.clone());
+        registry.register("webhook_deliveries", "Attempts to deliver an event: accepted or failed", deliveries.clone());
         registry.register(
             "webhook_delay_seconds",
             "Age of the event that a webhook does not accept, or 0",
@@ -92,7 +92,7 @@ impl Metrics {
         );
         registry.register("receipts_overdue", "Events of payments that wait for their receipt", overdue.clone());
         registry.register("receipts_missing", "Events of payments that the signers do not confirm", unproven.clone());
-        let help = "Time until its operator's certificate or the authority expires";
+        let help = "Time until its operator's certificate or the CA expires";
         registry.register("certificate_remaining_seconds", help, ConstGauge::new(left.as_secs().cast_signed()));
         let mut page = String::new();
         // Writing to a string cannot fail.

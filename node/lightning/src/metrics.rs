@@ -53,15 +53,19 @@ impl NodeMetrics {
             self.forwards.clone(),
         );
         registry.register("forwards_fee_msat", "Fees earned by forwarding, in msat", self.forward_fees_msat.clone());
-        registry.register("forwards_refused", "Forwards that a limit has failed back", self.forwards_refused.clone());
+        registry.register(
+            "forwards_refused",
+            "Forwards failed back: disabled, blocked, share, amount, balance, failures, or no headroom at the signer",
+            self.forwards_refused.clone(),
+        );
         registry.register(
             "htlc_slots_used",
-            "Share of the HTLC slots in use in the fullest channel",
+            "Share of the HTLC slots in use in the fullest channel, from 0 to 1",
             self.slots_used.clone(),
         );
         registry.register(
             "quarantined",
-            "Always 1; the label names what is set aside after crashes",
+            "Always 1; the label names what is in quarantine after crashes",
             self.quarantined.clone(),
         );
         registry.register("channels_closed", "Channels that closed", self.channels_closed.clone());

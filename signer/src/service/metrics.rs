@@ -76,14 +76,14 @@ impl WatchMetrics {
             ("bitcoind_configured", "Whether the signer has a bitcoind of its own", &metrics.configured),
             (
                 "bitcoind_up",
-                "Whether that bitcoind answers, and agrees with the signer on the chain",
+                "Whether the signer's bitcoind answers, and agrees with it on the chain",
                 &metrics.bitcoind_up.gauge,
             ),
-            ("bitcoind_height", "Newest block of that bitcoind", &metrics.bitcoind_height),
+            ("bitcoind_height", "Newest block of the signer's bitcoind", &metrics.bitcoind_height),
             ("watchtower_up", "Whether the watchtower has checked the newest block", &metrics.watchtower_up.gauge),
             ("watchtower_height", "Newest block on which the watchtower has acted", &metrics.watchtower_height),
             ("watchtower_stuck_claims", "Claims that the watchtower cannot publish or pay for", &metrics.stuck),
-            ("reserve_sat", "Confirmed coins for the watchtower's fees", &metrics.reserve),
+            ("reserve_sat", "Confirmed UTXOs for the watchtower's fees", &metrics.reserve),
             ("reserve_needed_sat", "Fees of the watchtower's claims during a spike", &metrics.reserve_needed),
         ] {
             registry.register(name, help, gauge.clone());
@@ -200,46 +200,54 @@ impl Metrics {
         registry.register("refusals", "Requests refused, by rule", refusals.clone());
         registry.register("call_seconds", "Time to answer, by call", calls.clone());
         let rules_seconds = Counter::<f64, AtomicU64>::default();
-        registry.register("rules_seconds", "Time spent deciding by the guard's records", rules_seconds.clone());
+        registry.register(
+            "rules_seconds",
+            "Time spent checking requests; a rate near 1 is the limit",
+            rules_seconds.clone(),
+        );
         registry.register("newest_term", "Newest term announced", term.clone());
-        registry.register("channels", "Channels with a guard record", channels.clone());
-        registry.register("ready", "Whether the last self-test of custody and guard passed", ready.clone());
+        registry.register("channels", "Channels that the signer has a record of", channels.clone());
+        registry.register("ready", "Whether the last self-test of keys and database passed", ready.clone());
         registry.register("paused", "Whether an operator has paused signing", paused.clone());
-        let sound = "Whether the guard has every record that the signer knows of";
+        let sound = "0 if the signer database has lost records or is an old copy";
         registry.register("guard_sound", sound, guard_sound.clone());
         let records_used = Gauge::default();
         registry.register("records_used_percent", "Fullest share of rules.max_records_mb", records_used.clone());
         let ([loss_bound, loss_bound_used], forwards_declined) =
             ([(); 2].map(|()| Gauge::default()), Counter::default());
-        registry.register("loss_bound_sat", "Daily budget for all that has no order", loss_bound.clone());
-        registry.register("loss_bound_used_sat", "How much of that is in use", loss_bound_used.clone());
-        registry.register("forwards_declined", "Forwards that found no room in the bound", forwards_declined.clone());
+        registry.register("loss_bound_sat", "The daily loss limit", loss_bound.clone());
+        registry.register("loss_bound_used_sat", "How much of the daily loss limit is in use", loss_bound_used.clone());
+        registry.register(
+            "forwards_declined",
+            "Forwards that exceeded the daily loss limit",
+            forwards_declined.clone(),
+        );
         let [limits, limits_used] = [(); 2].map(|()| Family::<LimitLabel, Gauge>::default());
         registry.register("limit_sat", "Each limit on amounts", limits.clone());
-        registry.register("limit_used_sat", "How much of that limit is in use", limits_used.clone());
+        registry.register("limit_used_sat", "How much of each limit is in use", limits_used.clone());
         let ratios = Ratios::new(&mut registry);
-        let daily = "Amount that may be spent each day without an operator's order";
+        let daily = "The daily limit without authorisation";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
-        registry.register("spent_today_sat", "How much of the daily allowance is used", spent_today.clone());
+        registry.register("spent_today_sat", "Spent without authorisation since midnight UTC", spent_today.clone());
         registry.register("daily_fees_sat", "Daily fee limit of the wallet and sweeps", daily_fees.clone());
         registry.register("fees_today_sat", "Fees on the chain today", fees_today.clone());
         registry.register("chain_height", "Newest block that the signer knows", chain_height.clone());
         let chain_age = Gauge::default();
-        registry.register("chain_age_seconds", "Time since the timestamp of that block", chain_age.clone());
+        registry.register("chain_age_seconds", "Time since the timestamp of the newest block", chain_age.clone());
         let watch = WatchMetrics::new(&mut registry);
         let left = "Blocks until money can be lost unless somebody acts";
         registry.register("deadline_blocks", left, deadlines.clone());
         let disk_free = Family::<FolderLabel, Gauge>::default();
         registry.register("disk_free_bytes", "Space left on the disk of a folder", disk_free.clone());
         let rehearsal_ages = Family::<RehearsalLabel, Gauge>::default();
-        registry.register("rehearsal_age_seconds", "Time since a rehearsal last succeeded", rehearsal_ages.clone());
-        let durable = "Time until a commit of the guard was durable";
+        registry.register("rehearsal_age_seconds", "Time since a self-test last succeeded", rehearsal_ages.clone());
+        let durable = "Time until a commit of the signer database was durable";
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";
         registry.register("guard_overtaken", overtaken, guard.overtaken.clone());
-        registry.register("journal_bytes", "Bytes added to the journal", guard.journal_bytes.clone());
+        registry.register("journal_bytes", "Bytes added to the audit log", guard.journal_bytes.clone());
         let certificate_remaining = Gauge::<f64, AtomicU64>::default();
-        let until = "Time until the certificate of the signer or its authority expires";
+        let until = "Time until the certificate of the signer or its CA expires";
         registry.register("certificate_remaining_seconds", until, certificate_remaining.clone());
         let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         registry.register("build", "The signer's version", build);

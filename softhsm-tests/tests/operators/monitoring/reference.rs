@@ -22,6 +22,9 @@ Each program serves `/metrics` on its health listener, under the host names in `
 Most metrics with labels appear only when they first have a value. Only the leader has figures about channels and money. They freeze
 while it waits for the signer, and `holdfast_snapshot_age_seconds` grows.
 
+Metrics with `sat` or `msat` in their name [need a token](../how-to/monitor.md#log-in-from-another-machine), unless the listener is on loopback. So do
+`holdfast_htlcs` and `holdfast_forwards_total`. The ledger's two differences do not.
+
 A health listener serves 16 connections at a time, and closes the oldest for a new one. Each carries one request, within 30 seconds.
 
 *Generated from the programs' help texts. Edit those, not this page.*
