@@ -36,9 +36,11 @@ impl Metrics {
             request_seconds: Family::new_with_constructor(request_seconds),
             figures: Figures::default(),
         };
+        let outcomes =
+            "Operators' calls: ok, invalid, not-found, already-exists, refused, stale-term, unavailable or internal";
         metrics.register(|registry| {
             holdfast_ops::log::register_metrics(registry);
-            registry.register("api_requests", "Operators' calls: ok, invalid, not-found, already-exists, refused, stale-term, unavailable or internal", metrics.requests.clone());
+            registry.register("api_requests", outcomes, metrics.requests.clone());
             registry.register("api_request_seconds", "Time to answer operators", metrics.request_seconds.clone());
             registry.register_collector(Box::new(metrics.figures.clone()));
         });

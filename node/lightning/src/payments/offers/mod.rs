@@ -1,5 +1,8 @@
 //! BOLT 12: creates our offers and refunds, and pays or claims those of others.
 //!
+//! The node cannot answer an offer that another program has made with its plain node id, because no PKCS#11 token can
+//! make that signature.
+//!
 //! Uses `sending` and `receiving`, and neither of them uses this module.
 
 mod calls;
