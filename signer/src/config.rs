@@ -81,12 +81,6 @@ impl Config for SignerConfig {
 
     fn check(&self, _: &Document<'_>) -> Result<(), String> {
         self.rules.check_network(self.network)?;
-        if self.rules.max_daily_loss_sat.is_some() && self.rules.splices {
-            return Err("`rules.max_daily_loss_sat` cannot hold in spliced channels: turn `rules.splices` off".into());
-        }
-        if self.rules.channel_places.is_some() && self.rules.max_daily_loss_sat.is_none() {
-            return Err("`rules.channel_places` needs a bound: set `rules.max_daily_loss_sat`, or remove it".into());
-        }
         if self.rules.defended_fee_rate_sat_per_vb == 0 {
             return Err("`rules.defended_fee_rate_sat_per_vb` must be at least 1".into());
         }
@@ -209,12 +203,8 @@ mod tests {
                 text.replace_range(start..end, "");
             }
             let config = parse(&text).unwrap();
-            let rules = RulesConfig {
-                max_daily_loss_sat: None,
-                daily_repayments_sat: None,
-                channel_places: None,
-                ..config.rules.clone()
-            };
+            let rules = RulesConfig { max_daily_loss_sat: None, daily_repayments_sat: None, ..config.rules.clone() };
+            assert_eq!(PinnedRules::of(&config.rules), PinnedRules::of(&rules));
             assert_eq!(rules, RulesConfig::default(), "the limits shown are not the defaults");
             assert_eq!(config.confinement, ConfinementConfig::default(), "the confinement shown is not the default");
             let optional = ["timeout_ms =", "sessions =", "label =", "port =", "tls =", "copies ="];
@@ -257,6 +247,14 @@ mod tests {
         let config: SignerConfig = config::parse("", Path::new(""), &variables).unwrap();
         assert!(matches!(config.custody, CustodyConfig::AwsKms(_)));
         assert_eq!(config.operators.unwrap(), ["alice", "bob"]);
+    }
+
+    #[test]
+    fn the_keys_of_version_0_8_are_accepted_unless_they_allow_splices() {
+        let with = |lines: &str| parse(&format!("{COMMENTED_DEFAULT}\n[rules]\n{lines}\n")).map(|config| config.rules);
+        assert_eq!(with("splices = false"), Ok(RulesConfig::default()));
+        assert!(with("splices = true").unwrap_err().contains("remove `rules.splices`"));
+        assert_eq!(with("onchain_max_feerate_sat_per_vb = 7").unwrap().onchain_max_fee_rate_sat_per_vb, 7);
     }
 
     #[test]

@@ -177,7 +177,5 @@ fn commands_find_the_signers_through_the_variables_of_holdfast() {
         succeeds(command.args(options).envs(files).env("HOLDFAST_SIGNERS", signers)).matches(&node_id).count()
     };
     assert_eq!(status(&format!("{ours}, {}", ours.replace("127.0.0.1", "localhost")), &[]), 2);
-    for option in ["--signer", "--endpoint"] {
-        assert_eq!(status("127.0.0.1:1", &[option, &ours]), 1, "{option} overrides the variable");
-    }
+    assert_eq!(status("127.0.0.1:1", &["--signer", &ours]), 1, "the option overrides the variable");
 }

@@ -1,14 +1,16 @@
 #!/usr/bin/env bash
-# Runs a command in a copy of the sources whose cover rules refuse nothing. With a bound, the purses must hold without them.
+# Runs a command in a copy of the sources whose cover rules refuse nothing. The purses must hold without them.
 #
 # The signer has no switch for that, so no release can contain it.
 set -euo pipefail
 
 readonly RULES=signer/rules/src/spending/forward.rs
-readonly SKIP='if true { return Ok(()); }'
+readonly SKIP='if true { return; }'
+readonly PERMIT='if true { return Ok(()); }'
 
-altered=$(sed -E "/fn check(_cover)?\(/ { :head; /\{\$/ ! { N; b head }; s/\$/ $SKIP/ }" "$RULES")
-if [ "$(grep -cF "$SKIP" <<<"$altered")" != 2 ]; then
+altered=$(sed -E -e "/fn check\(/ s/\$/ $PERMIT/" \
+  -e "/fn check_cover\(/ { :head; /\{\$/ ! { N; b head }; s/\$/ $SKIP/ }" "$RULES")
+if [ "$(grep -cF -e "$SKIP" -e "$PERMIT" <<<"$altered")" != 2 ]; then
   echo "$0: $RULES must have one Forward::check and one check_cover: adapt this script to their new names" >&2
   exit 1
 fi

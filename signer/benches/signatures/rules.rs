@@ -47,7 +47,7 @@ pub fn measure_growth() {
     let folder = tempfile::tempdir().unwrap();
     pki::init(&folder.path().join("ca"), "bench").unwrap();
     let [own, operator] = [Role::Signer, Role::Operator].map(|role| credentials(folder.path(), role));
-    let mut bench = Bench::new(None);
+    let mut bench = Bench::new();
     bench.signer = bench.signer.with_credentials(own);
     let (node_id, before) = (bench.signer.status().node_id, resident_bytes());
     println!("The guard's growth with ordered payments, in kB. Records and memory are freed when the orders expire.");
@@ -74,9 +74,9 @@ pub fn measure() {
     println!(
         "of these calls without network and disk. 'record' and 'memory' are for each channel, and for each HTLC in it."
     );
-    println!("bound channels  HTLCs  signature    payment      whole   record B  per HTLC   memory B  per HTLC");
-    for (has_bound, count) in [true, false].into_iter().flat_map(|bound| CHANNELS.map(|count| (bound, count))) {
-        let mut bench = Bench::new(has_bound.then_some(1_000_000_000));
+    println!("channels  HTLCs  signature    payment      whole   record B  per HTLC   memory B  per HTLC");
+    for count in CHANNELS {
+        let mut bench = Bench::new();
         let mut channels: Vec<_> = (0..count).map(Channel::new).collect();
         let before = resident_bytes();
         let mut idle = None;
@@ -86,7 +86,7 @@ pub fn measure() {
             let memory = resident_bytes().saturating_sub(before) / count;
             let (idle_record, idle_memory) = *idle.get_or_insert((record, memory));
             let size = |bytes: u64, idle| format!("{bytes:10} {:9}", bytes.saturating_sub(idle) / htlcs.max(1));
-            let memory = if has_bound && count == CHANNELS[0] { size(memory, idle_memory) } else { String::new() };
+            let memory = if count == CHANNELS[0] { size(memory, idle_memory) } else { String::new() };
 
             bench.spent = Spent::default();
             (0..PAYMENTS).for_each(|_| bench.pay(&mut channels[0], |_| None));
@@ -95,9 +95,7 @@ pub fn measure() {
             let [signature, payment, whole] =
                 [signatures / 2.0, rules, whole].map(|sum| sum * 1e6 / f64::from(PAYMENTS));
             let record = size(record, idle_record);
-            println!(
-                "{has_bound:5} {count:8} {htlcs:6} {signature:8.0}us {payment:8.0}us {whole:8.0}us {record} {memory}"
-            );
+            println!("{count:8} {htlcs:6} {signature:8.0}us {payment:8.0}us {whole:8.0}us {record} {memory}");
         }
     }
     println!();
@@ -132,8 +130,12 @@ struct Channel {
 }
 
 impl Bench {
-    fn new(max_daily_loss_sat: Option<u64>) -> Self {
-        let rules = RulesConfig { max_daily_loss_sat, ..RulesConfig::default() };
+    fn new() -> Self {
+        let rules = RulesConfig {
+            max_daily_loss_sat: Some(1_000_000_000),
+            channel_places: 1_000_000,
+            ..RulesConfig::default()
+        };
         let store = Arc::new(Sizes::default());
         let signer = SignerCore::new(custody(), Network::Regtest, store.clone(), rules).unwrap();
         let replica = Identity::new("bench", Role::Replica, "one").unwrap();

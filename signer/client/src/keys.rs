@@ -165,7 +165,7 @@ impl RemoteKeys {
         self.0.session.blocks_pending.store(pending, Ordering::Relaxed);
     }
 
-    /// The bound on a day's loss, and its use. Empty if the signer is older. Blocks until it answers.
+    /// The bound on a day's loss, and its use. Blocks until it answers.
     pub fn loss(&self) -> v1::Loss {
         let info = self.0.session.demand("get_node_info", |signer| signer.get_node_info(v1::GetNodeInfoRequest {}));
         info.loss.unwrap_or_default()
@@ -265,19 +265,12 @@ impl RemoteKeys {
         spare_msat: u64,
         note: Option<v1::PaymentNote>,
     ) -> Result<(), Error> {
-        let is_internal = matches!(what, Some(v1::approve_request::What::Internal(_)));
-        let older_form = what.as_ref().and_then(older_form_of_give_up);
         let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice, spare_msat, note };
         match self.attempt("approve", |signer| signer.approve(request.clone())) {
             // This replica was revoked. An error would fail a payment that the next leader can make.
             Err(Error::Refused { rule, why }) if rule == "identity" => {
                 self.0.session.end(crate::Fatal::Refused { call: "approve", why: format!("rule identity: {why}") })
             }
-            Ok(answer) if is_internal && !answer.recorded_internal => Err(Error::refused(
-                "order",
-                "a signer gives no receipts for internal payments yet: upgrade the signers",
-            )),
-            Ok(answer) if older_form.is_some() && !answer.gave_up => self.approve(None, older_form, vec![]),
             answer => answer.map(drop),
         }
     }
@@ -406,16 +399,6 @@ impl RemoteKeys {
             tweak: tweak.map(|tweak| tweak.to_be_bytes().to_vec()),
         }
     }
-}
-
-/// An older signer ignores `GiveUp`, but gives up the orders for a payee if it is asked to approve an amount of 0.
-fn older_form_of_give_up(what: &v1::approve_request::What) -> Option<v1::approve_request::What> {
-    use v1::{approve_request::What, give_up::Payee};
-    let What::GiveUp(give_up) = what else { return None };
-    Some(match give_up.payee.clone()? {
-        Payee::PaymentHash(payment_hash) => What::Payment(v1::Payment { payment_hash, amount_msat: 0 }),
-        Payee::Offer(offer) => What::Offer(v1::OfferPayment { offer, amount_msat: 0, max_fee_msat: None }),
-    })
 }
 
 impl Inner {

@@ -14,7 +14,7 @@ thread_local! {
 
 /// Runs `create_channel`, which opens a channel in which we and the peer offer at most so many HTLCs at a time.
 ///
-/// A signer with a bound refuses a commitment with more. Without this call, it assumes 483 each way.
+/// The signer refuses a commitment with more. Without this call, it assumes 483 each way.
 pub fn with_slots<T>(our_htlcs: u16, peers_htlcs: u16, create_channel: impl FnOnce() -> T) -> T {
     let before = OUR_HTLCS.replace(Some(our_htlcs));
     let created = with_peers_htlcs(peers_htlcs, create_channel);

@@ -5,20 +5,8 @@ use serde::{Deserialize, Serialize};
 /// The limits that operators set for all signers at once.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// In satoshi. `None`: 5 % of our balance in channels, and at least [`LEAST_SAT`].
+    /// In satoshi. `None`: 5 % of the loss bound.
     pub daily_allowance_sat: Option<u64>,
-}
-
-pub const LEAST_SAT: u64 = 100_000;
-
-impl Limits {
-    /// `held_msat` returns our balance in all channels.
-    pub fn daily_allowance_msat(&self, held_msat: impl FnOnce() -> u64) -> u64 {
-        match self.daily_allowance_sat {
-            Some(sat) => sat.saturating_mul(1000),
-            None => (held_msat() / 20).max(LEAST_SAT * 1000),
-        }
-    }
 }
 
 /// The amounts spent on one day.

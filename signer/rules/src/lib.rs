@@ -5,7 +5,6 @@
 //! - [`channel`]: a channel's parameters, and each change of its state, judged by the guard's record;
 //! - [`ledger`]: the money in each channel; [`purses`]: how much of it may leave; [`spending`]: who pays for a request;
 //! - [`bound`]: the other parts of the loss bound; [`orders`], [`notes`]: what the rules remember;
-//! - [`unbounded`]: the rules that take the place of the bound on a node that has none;
 //! - [`archive`]: which records leave the memory; [`closing`]: what closes may cost;
 //! - [`chain`]: blocks; [`sightings`]: the channels' on-chain events;
 //! - [`invoice`], [`wallet`]: signatures outside channels;
@@ -49,7 +48,6 @@ pub mod sightings;
 pub mod spending;
 pub mod term;
 pub mod time;
-pub mod unbounded;
 pub mod wallet;
 
 use std::fmt;
@@ -114,7 +112,7 @@ rules! {
         ChannelType = "channel-type",
         /// A delay that gives you too little time to punish a cheating peer, or locks your money for too long.
         ContestDelay = "contest-delay",
-        /// Splices, unless you allow them. Confirming an output of a PSBT that is no new channel of yours.
+        /// Splices. Confirming an output of a PSBT that is no new channel of yours.
         FundingScript = "funding-script",
         /// Moving too much of the wallet into new channels in one day.
         FundingMax = "funding-max",
@@ -162,15 +160,10 @@ rules! {
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
         PaymentExpiry = "payment-expiry",
-        /// On older nodes: holding more in a channel than a penalty would bring, because an old commitment of the peer is
-        /// mostly fee.
-        Penalty = "penalty",
         /// An outgoing HTLC that has expired, or that could tie up your money for weeks.
         HtlcExpiry = "htlc-expiry",
         /// Too much money in HTLCs without an output. If the channel closes, miners get it.
         DustExposure = "dust-exposure",
-        /// On older nodes: the same for the fees that claim the HTLCs of your commitment, in a channel without anchors.
-        HtlcFees = "htlc-fees",
         /// An excessive fee rate for a commitment, if you pay the fee. Also an excessive fee of a commitment
         /// or a close, whoever pays it.
         CommitmentFeerate = "commitment-feerate",

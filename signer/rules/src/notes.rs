@@ -7,7 +7,7 @@ mod tests;
 
 use std::marker::PhantomData;
 
-use bitcoin::{FeeRate, OutPoint, Script, Txid, consensus::serialize, hashes::Hash};
+use bitcoin::{OutPoint, Script, Txid, consensus::serialize, hashes::Hash};
 
 use crate::{
     bytes::Digest,
@@ -213,14 +213,4 @@ impl Stored for () {
     }
 
     fn decode(_: u64) -> Self {}
-}
-
-impl Stored for FeeRate {
-    fn encode(self) -> u64 {
-        self.to_sat_per_kwu()
-    }
-
-    fn decode(stored: u64) -> Self {
-        Self::from_sat_per_kwu(stored)
-    }
 }

@@ -25,24 +25,26 @@ pub fn limits(books: &dyn Books, rules: &RulesConfig) -> Vec<v1::Limit> {
         all.push(v1::Limit { name: name.into(), limit_sat, used_sat, renews: renews.into(), set_by: set_by.into() });
     };
     let used_msat = |limit| purses::today(books).used_msat(limit);
-    if let Some(limit) = books.bound() {
-        let total_sat = limit_msat(books, Limit::Total).unwrap_or(0) / 1000;
-        for (name, purse, used_msat) in [
-            ("forwards", Limit::Forwards, used_msat(Limit::Forwards)),
-            // Deposits need no room, but programs that were written for version 0.5 look for this row.
-            ("exposed-deposits", Limit::Total, 0),
-            ("unordered-payments", Limit::Allowance, used_msat(Limit::Allowance)),
-            ("risk-budget", Limit::Total, used_msat(Limit::Total)),
-        ] {
-            let sat = limit_msat(books, purse).map_or(total_sat, |msat| total_sat.min(msat / 1000));
-            add(name, sat, used_msat, "as HTLCs end, and at midnight UTC", BOUND);
-        }
-        if let Some(sat) = rules.daily_repayments_sat {
-            add("repayments", sat, used_msat(Limit::Repayments), MIDNIGHT, "rules.daily_repayments_sat");
-        }
-        let (most_msat, used_msat) = (bids::budget_msat(books, limit), noted_msat(books, &Tally::extra_fees()));
-        add("watchtower-extra-fees", most_msat / 1000, used_msat, "90 days after its last use", BOUND);
+    let limit_sat = |limit| limit_msat(books, limit) / 1000;
+    for (name, purse, used_msat) in [
+        ("forwards", Limit::Forwards, used_msat(Limit::Forwards)),
+        // Deposits need no room, but programs that were written for version 0.5 look for this row.
+        ("exposed-deposits", Limit::Total, 0),
+        ("unordered-payments", Limit::Allowance, used_msat(Limit::Allowance)),
+        ("risk-budget", Limit::Total, used_msat(Limit::Total)),
+    ] {
+        add(name, limit_sat(purse).min(limit_sat(Limit::Total)), used_msat, "as HTLCs end, and at midnight UTC", BOUND);
     }
+    let repaid_msat = used_msat(Limit::Repayments);
+    add("repayments", limit_sat(Limit::Repayments), repaid_msat, MIDNIGHT, "rules.daily_repayments_sat");
+    let extra_sat = bids::budget_msat(books, books.bound()) / 1000;
+    add(
+        "watchtower-extra-fees",
+        extra_sat,
+        noted_msat(books, &Tally::extra_fees()),
+        "90 days after its last use",
+        BOUND,
+    );
     let (today, [fees_sat, deadline_fees_sat]) = (books.today(), daily_limits_sat(rules));
     for (name, limit_sat, used_msat, set_by) in [
         ("daily-allowance", allowance_msat(books) / 1000, used_msat(Limit::Allowance), "holdfast signer limits set"),

@@ -17,7 +17,7 @@ signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
 allowance** is one budget for several rules: they refuse only what costs more than is left of it. By default it is 5 %
-of the bound. [You can change it](../how-to/limits.md). Some rules differ on [older nodes](older-nodes.md).
+of the bound. [You can change it](../how-to/limits.md).
 
 *Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*
 ",
@@ -48,17 +48,18 @@ fn limit(rule: Rule) -> String {
         ]
         .join(", "),
         Rule::LossBound => format!(
-            "`max_daily_loss_sat`: none, `channel_places`: none, `defended_fee_rate_sat_per_vb`: {}",
+            "`max_daily_loss_sat`: {}, `daily_repayments_sat`: {}, `channel_places`: {}, `defended_fee_rate_sat_per_vb`: {}",
+            limits.bound_sat(),
+            limits.repayments_sat(),
+            limits.channel_places,
             limits.defended_fee_rate_sat_per_vb
         ),
-        Rule::FundingScript => format!("`splices`: {}", limits.splices),
         Rule::FundingMax => format!("`daily_funding_sat`: {}", limits.daily_funding_sat),
-        Rule::Balance | Rule::PaymentPreimage | Rule::PaymentCovered | Rule::Penalty => "daily allowance".into(),
+        Rule::Balance | Rule::PaymentPreimage | Rule::PaymentCovered => "daily allowance".into(),
         Rule::PaymentExpiry => format!("{EXPIRY_DELTA} blocks between the two; daily allowance"),
         Rule::CommitmentRelay => "at least 1 sat/vB".into(),
         Rule::HtlcExpiry => format!("{MOST_BLOCKS} blocks"),
         Rule::DustExposure => format!("`dust_exposure_sat`: {}", limits.dust_exposure_sat),
-        Rule::HtlcFees => format!("`dust_exposure_sat`: {}; daily allowance", limits.dust_exposure_sat),
         Rule::CommitmentFeerate => format!("{feerate}, `max_commitment_fee_sat`: {}", limits.max_commitment_fee_sat),
         Rule::OnchainOutputs => "`destinations`: none; daily allowance".into(),
         Rule::OnchainFee => format!(

@@ -91,9 +91,6 @@ pub fn declined(books: &dyn Books) -> Vec<Digest> {
     // What arrives under the hash of a forward repays that.
     let incoming = ledgers.iter().flat_map(|ledger| ledger.pending_incoming()).map(|htlc| htlc.hash);
     let forwards = incoming.filter(|hash| is_forward(books, hash));
-    if books.bound().is_none() {
-        return forwards.collect();
-    }
     let full = ledgers.iter().filter(|ledger| !ledger.is_enforceable() && ledger.settled_incoming() >= MOST_AWAITED);
     let without_note = without_room(books, ledgers.iter().flat_map(|ledger| ledger.pending_incoming()));
     full.flat_map(|ledger| ledger.pending_incoming())

@@ -72,9 +72,9 @@ const INPUT_VB: u64 = 68;
 const UNKNOWN_INPUT_VB: u64 = 450;
 
 /// How much more the `kept` coins lose than coins of the wallet with the values `before`, when they are spent at the
-/// defended fee rate. It counts only with a bound.
+/// defended fee rate.
 pub fn later_cost(limits: &RulesConfig, before: impl Iterator<Item = Amount>, kept: &[TxOut]) -> Amount {
-    let rate = limits.max_daily_loss_sat.map_or(0, |_| u64::from(limits.defended_fee_rate_sat_per_vb));
+    let rate = u64::from(limits.defended_fee_rate_sat_per_vb);
     let cost = |value: Amount, vb: u64| value.min(Amount::from_sat(vb * rate));
     let after: Amount = kept.iter().map(|coin| cost(coin.value, input_vb(limits, &coin.script_pubkey))).sum();
     after.checked_sub(before.map(|value| cost(value, INPUT_VB)).sum()).unwrap_or(Amount::ZERO)

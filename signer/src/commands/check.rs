@@ -49,8 +49,6 @@ pub fn run(args: &Args) -> Result<(), Failure> {
             "identity_in_token": keys.identity_in_token,
             "custody": "proved",
             "guard": {
-                // Scripts for 88b5f24 read this key. Today, a guard that is not verified fails the command.
-                "state": "verified",
                 "channels": channels,
                 "newest_term": newest_term,
                 "journal_entries": journal.entries,

@@ -12,7 +12,7 @@ const LOCAL_SIGNER: &str = "127.0.0.1:9911";
 #[derive(clap::Args)]
 pub struct Connection {
     /// A signer's address; may be repeated [env: HOLDFAST_SIGNERS, separated by commas]
-    #[arg(long = "signer", alias = "endpoint", value_name = "HOST:PORT", default_value = LOCAL_SIGNER)]
+    #[arg(long = "signer", value_name = "HOST:PORT", default_value = LOCAL_SIGNER)]
     #[arg(env = "HOLDFAST_SIGNERS", hide_env = true, value_delimiter = ',')]
     endpoints: Vec<String>,
     /// An operator's certificate [env: HOLDFAST_CERT]

@@ -12,7 +12,7 @@ use holdfast_signer::{
     keys::NodeKeys,
     memory::on_clean_stack,
     rescue::{Chain, Outlook, Rescue, Scope, estimate, highest_feerate, strays::Strays, wallet_address},
-    rules::{channel::Bytes, quorum::pinned::PinnedRules},
+    rules::{bound::Bound, channel::Bytes, quorum::pinned::PinnedRules},
 };
 
 use super::{
@@ -40,7 +40,7 @@ pub struct Args {
     #[arg(long, value_name = "ADDRESS", value_parser = |text: &str| text.parse::<Payee>()?.onchain())]
     to: Option<Address<NetworkUnchecked>>,
     /// The fee rate in sat/vB. It rises in the last 12 blocks before a deadline [default: bitcoind's estimate for six blocks]
-    #[arg(long, value_name = "RATE", alias = "feerate")]
+    #[arg(long, value_name = "RATE")]
     fee_rate: Option<u64>,
     /// Search for closed channels from this block on [default: the last one that the signer knows]
     #[arg(long, value_name = "HEIGHT")]
@@ -200,8 +200,9 @@ fn open(config: &SignerConfig, args: &Args, node_id: &PublicKey) -> Result<(Node
     let store = guard::open(config, &guard_key, node_id)?;
     let guard = Guard::open(store, &guard_key, Bytes(node_id.serialize()), &config.network.to_string())?;
     if let Some(policy) = &guard.node().policy {
-        policy.rules.admit(&PinnedRules::of(&config.rules)).map_err(|why| Failure::new(Exit::Config, why))?;
+        policy.rules.admit(&PinnedRules::demanded_by(&config.rules)).map_err(|why| Failure::new(Exit::Config, why))?;
     }
+    guard.set_bound(Bound::of(&config.rules));
     guard.show_mark(&mark::read(&config.data_dir)?)?;
     if let Some(why) = guard.impairment() {
         eprintln!("holdfast-signer: {why}. So no channel is closed, because the state might be revoked");

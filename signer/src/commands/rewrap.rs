@@ -29,7 +29,7 @@ Both files are complete configurations, as for `run`.
 A node key that was made in a token cannot leave it, so such a node cannot move (docs/how-to/custody/keys.md).")]
 pub struct Args {
     /// The current configuration
-    #[arg(long, alias = "config", value_name = "FILE")]
+    #[arg(long, value_name = "FILE")]
     from: PathBuf,
     /// The new configuration
     #[arg(long, value_name = "FILE")]

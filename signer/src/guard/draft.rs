@@ -15,7 +15,7 @@ use holdfast_proto::{
 };
 
 use super::{
-    index::{Index, is_open},
+    index::Index,
     journal::{Detail, Entry},
     records::{Record, Records, UNKNOWN},
     store::Name,
@@ -28,7 +28,7 @@ use crate::rules::{
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
     guard_behind,
-    ledger::{Ledger, held_msat},
+    ledger::Ledger,
     node::NodeState,
     orders::{Kind, Order, Orders, Purpose},
     purses::{Grants, Purses},
@@ -43,7 +43,7 @@ pub struct Draft<'a> {
     changed: BTreeMap<Name, Record>,
     /// During an [attempt](Self::attempt), this has what `changed` had before for each record that the attempt has set.
     replaced: Option<BTreeMap<Name, Option<Record>>>,
-    /// What the changes add to the index of `records`, and the sums with them.
+    /// What the changes add to the index of `records`, and its `bytes` with them.
     added: Index,
     entries: Vec<Entry>,
     impairment: Option<&'a str>,
@@ -65,7 +65,7 @@ pub(super) type Fetched = BTreeMap<(Place, Key), Option<catalog::Entry>>;
 
 impl<'a> Draft<'a> {
     pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, clock_ms: u64) -> Self {
-        let added = Index { sums: records.index.sums, ..Index::default() };
+        let added = Index { bytes: records.index.bytes, ..Index::default() };
         let draft = Self {
             records,
             added,
@@ -123,7 +123,7 @@ impl<'a> Draft<'a> {
         self.changed.extend(before.map(|record| (name, record)));
         if let Some(Record::Channel(keys_id, undone)) = undone {
             let mut added = mem::take(&mut self.added);
-            added.replace(keys_id, &undone, self.channel(&keys_id), self.chain().height);
+            added.replace(keys_id, &undone, self.channel(&keys_id));
             self.added = added;
         }
     }
@@ -149,9 +149,6 @@ impl<'a> Draft<'a> {
     }
 
     pub fn set_chain(&mut self, chain: ChainView) {
-        let mut sums = self.added.sums;
-        sums.rebook(self.channels().map(|(_, channel)| channel), chain.height);
-        self.added.sums = sums;
         self.set(Record::Chain(Arc::new(chain)));
     }
 
@@ -231,7 +228,7 @@ impl Books for Draft<'_> {
 
     fn set_channel(&mut self, keys_id: [u8; 32], channel: ChannelState) {
         let mut added = mem::take(&mut self.added);
-        added.replace(keys_id, self.channel(&keys_id), &channel, self.chain().height);
+        added.replace(keys_id, self.channel(&keys_id), &channel);
         self.added = added;
         self.set(Record::Channel(keys_id, Arc::new(channel)));
     }
@@ -255,7 +252,7 @@ impl Books for Draft<'_> {
     }
 
     fn channel_bytes(&self) -> u64 {
-        self.added.sums.bytes
+        self.added.bytes
     }
 
     fn orders(&self, bucket: u16) -> Option<&Orders> {
@@ -376,21 +373,11 @@ impl Books for Draft<'_> {
         }
     }
 
-    fn held_msat(&self) -> u64 {
-        let (tip, settling) = (self.chain().height, self.records.index.settling.union(&self.added.settling));
-        let channels = settling.map(|keys_id| self.channel(keys_id));
-        held_msat(self.added.sums.booked_msat, channels.map(|channel| (&channel.ledger, is_open(channel, tip))))
-    }
-
-    fn burnable_msat(&self) -> u64 {
-        u64::try_from(self.added.sums.burnable_msat).unwrap_or(u64::MAX)
-    }
-
     fn channel_ids(&self) -> Vec<[u8; 32]> {
         self.channels().map(|(keys_id, _)| keys_id).collect()
     }
 
-    fn bound(&self) -> Option<Bound> {
+    fn bound(&self) -> Bound {
         self.records.bound
     }
 

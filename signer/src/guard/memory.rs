@@ -361,7 +361,7 @@ impl Memory {
     }
 
     pub(super) fn set_bound(&self, bound: Bound) {
-        self.lock().records.bound = Some(bound);
+        self.lock().records.bound = bound;
     }
 
     pub(super) fn set_daily_orders(&self, daily_orders_sat: BTreeMap<String, u64>) {

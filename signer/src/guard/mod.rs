@@ -218,7 +218,7 @@ impl Guard {
         self.memory.set_daily_orders(daily_orders_sat);
     }
 
-    /// Decides within this bound from now on.
+    /// Decides within this bound from now on, in place of the default one.
     pub fn set_bound(&self, bound: Bound) {
         self.memory.set_bound(bound);
     }

@@ -14,6 +14,7 @@ use super::{
     store::{Name, StoreError},
 };
 use crate::rules::{
+    RulesConfig,
     allowance::Spending,
     archive::catalog::Catalog,
     bound::{Bound, quota::revoked_bytes, revoked::Revoked},
@@ -46,7 +47,7 @@ pub(super) struct Records {
     /// Without the empty ones.
     pub(super) revoked: BTreeMap<([u8; 32], u64), Arc<Revoked>>,
     /// These are the signer's own, and not stored.
-    pub(super) bound: Option<Bound>,
+    pub(super) bound: Bound,
     pub(super) daily_orders_sat: Arc<BTreeMap<String, u64>>,
     /// For each page, when we have loaded the times that other signers gave its orders.
     pub(super) heard_ms: BTreeMap<u16, BTreeMap<Stamp, u64>>,
@@ -184,7 +185,7 @@ impl Records {
             catalogs: BTreeMap::new(),
             totals: None,
             revoked: BTreeMap::new(),
-            bound: None,
+            bound: Bound::of(&RulesConfig::default()),
             daily_orders_sat: Arc::default(),
             heard_ms: BTreeMap::new(),
         }
@@ -244,17 +245,14 @@ impl Records {
                 self.catalogs.insert(record, catalog).map(|before| Record::Catalog(record, before))
             }
             Record::Totals(totals) => self.totals.replace(totals).map(Record::Totals),
-            Record::Chain(chain) => {
-                self.index.sums.rebook(self.channels.values().map(|channel| &**channel), chain.height);
-                Some(Record::Chain(mem::replace(&mut self.chain, chain)))
-            }
+            Record::Chain(chain) => Some(Record::Chain(mem::replace(&mut self.chain, chain))),
             Record::Revoked(keys_id, page, revoked) => {
-                self.index.sums.bytes += revoked_bytes(revoked.0.len());
+                self.index.bytes += revoked_bytes(revoked.0.len());
                 let before = match revoked.0.is_empty() {
                     true => self.revoked.remove(&(keys_id, page)),
                     false => self.revoked.insert((keys_id, page), revoked),
                 };
-                self.index.sums.bytes -= revoked_bytes(before.as_ref().map_or(0, |before| before.0.len()));
+                self.index.bytes -= revoked_bytes(before.as_ref().map_or(0, |before| before.0.len()));
                 Some(Record::Revoked(keys_id, page, before.unwrap_or_default()))
             }
         };
@@ -303,7 +301,7 @@ impl Records {
 
     fn reindex(&mut self, keys_id: [u8; 32], next: &ChannelState) {
         let before = self.channels.get(&keys_id).map_or(&*UNKNOWN, |channel| &**channel);
-        self.index.replace(keys_id, before, next, self.chain.height);
+        self.index.replace(keys_id, before, next);
     }
 }
 

@@ -96,7 +96,7 @@ pub enum Name {
     Spending,
     /// The newest blocks.
     Chain,
-    /// One page of the HTLCs in a channel's revoked commitments. Only a node with a bound has these.
+    /// One page of the HTLCs in a channel's revoked commitments.
     Revoked([u8; 32], u64),
     /// One page of the orders that wait for approval. Only a node with a policy has these.
     Waiting(u16),

@@ -90,20 +90,13 @@ pub(super) fn register() -> Step {
 
 pub(super) fn sign(number: u64, content: u8) -> Step {
     let commitment = Commitment { content: Bytes([content; 32]), txid: Bytes([content; 32]) };
-    Step::SignCounterparty {
-        funding: funding(),
-        number,
-        point: Bytes([3; 33]),
-        commitment,
-        money: Money::default(),
-        penalty_msat: None,
-    }
+    Step::SignCounterparty { funding: funding(), number, point: Bytes([3; 33]), commitment, money: Money::default() }
 }
 
 fn validate(number: u64) -> Step {
     let commitment = Commitment { content: Bytes([number as u8; 32]), txid: Bytes([9; 32]) };
     let (endorsement, money) = (Endorsement::default(), Money::default());
-    let commitment = Countersigned { number, commitment, endorsement, money, lost_claims_msat: 0, valid: Ok(()) };
+    let commitment = Countersigned { number, commitment, endorsement, money, valid: Ok(()) };
     Step::Validate { funding: funding(), commitment }
 }
 

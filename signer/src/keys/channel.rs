@@ -181,20 +181,6 @@ impl ChannelKeys {
         self.sign_funding_input(parameters, closing.trust().built_transaction(), 0)
     }
 
-    /// Signs the input of a splice that spends the channel's funding output.
-    pub fn sign_splice_input(
-        &self,
-        parameters: &ChannelTransactionParameters,
-        transaction: &Transaction,
-        input: usize,
-    ) -> Result<Signature, Error> {
-        let funding = parameters.funding_outpoint.map(|outpoint| outpoint.into_bitcoin_outpoint());
-        if funding != Some(transaction.input[input].previous_output) {
-            return Err(Error::misuse("input_index", "the input does not spend the channel's funding output"));
-        }
-        self.sign_funding_input(parameters, transaction, input)
-    }
-
     fn sign_funding_input(
         &self,
         parameters: &ChannelTransactionParameters,

@@ -40,7 +40,7 @@ impl Rescue<'_> {
         publish: impl FnOnce(&mut Funded) -> Result<Sent, Error>,
     ) -> Result<Option<Sent>, Error> {
         let fee = Fee { amount: funded.fee, estimate, spend };
-        if self.rules.max_daily_loss_sat.is_none() || fee.check(self.rules, Amount::ZERO).is_some() {
+        if fee.check(self.rules, Amount::ZERO).is_some() {
             return publish(funded).map(Some);
         }
         if !may_use_budget {
@@ -66,7 +66,7 @@ impl Rescue<'_> {
     }
 
     /// Returns how many of the first `claims` a sweep needs, so that the rules let it outbid `rival_fees`. Returns `None` if
-    /// all are too few, or if there is no bound.
+    /// all are too few.
     pub(super) fn fewest_payers(
         &self,
         claims: &[(&Channel, &Claim)],
@@ -74,7 +74,7 @@ impl Rescue<'_> {
         estimate: FeeRate,
         outlook: &Outlook,
     ) -> Option<usize> {
-        let bound = Bound::of(self.rules)?;
+        let bound = Bound::of(self.rules);
         let left_msat = self
             .guard
             .look_first(|draft| budget_msat(draft, bound).saturating_sub(noted_msat(draft, &Tally::extra_fees())));
@@ -132,14 +132,13 @@ impl Rescue<'_> {
     }
 
     pub(super) fn may_use_budget(&self, channel: &Channel) -> bool {
-        let is_asked_for = self.scope != Scope::Deadlines || self.rules.max_daily_loss_sat.is_none();
-        is_asked_for || self.guard.look_first(|draft| is_in_use(draft, &channel.state))
+        self.scope != Scope::Deadlines || self.guard.look_first(|draft| is_in_use(draft, &channel.state))
     }
 
     /// The bid without its rise beyond the estimate, if that rise needs room.
     pub(super) fn calm(&self, bid: &Bid) -> Option<Bid> {
         let highest = usual_rate(self.rules, bid.estimate);
-        (self.rules.max_daily_loss_sat.is_some() && bid.highest > highest).then_some(Bid { highest, ..*bid })
+        (bid.highest > highest).then_some(Bid { highest, ..*bid })
     }
 
     pub(super) fn defended_rate(&self) -> FeeRate {

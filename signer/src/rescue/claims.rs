@@ -344,7 +344,7 @@ impl Search<'_> {
         });
     }
 
-    /// The whole channel is ours. But without a bound, the guard forgets the HTLCs that ended, so their outputs cannot be
+    /// The whole channel is ours. But a guard without a bound forgot the HTLCs that ended, so their outputs cannot be
     /// claimed yet. When the peer takes them, it has to wait for `to_self_delay`, and we can claim them.
     fn revoked(&mut self, number: u64, secret: [u8; 32], keys: &TxCreationKeys) {
         let delay = self.channel.parameters.holder_selected_contest_delay;

@@ -1,7 +1,7 @@
 //! By which block each claim must confirm, and from which block on the watchtower makes it.
 //!
-//! The watchtower acts [`GRACE`] blocks after an honest leader would, so such a leader comes first. Only with
-//! a bound does it punish at once, because [the leader has to wait](crate::rules::bound::penalties) then.
+//! The watchtower acts [`GRACE`] blocks after an honest leader would, so such a leader comes first. But it punishes
+//! at once, because [the leader has to wait](crate::rules::bound::penalties) for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,7 +35,6 @@ pub struct Payments {
     pub preimages: Preimages,
     /// The earliest expiry among a payment's pending incoming HTLCs.
     incoming: BTreeMap<Digest, u32>,
-    has_bound: bool,
 }
 
 /// The payments of an open channel that are lost unless it closes.
@@ -57,11 +56,7 @@ pub struct Timing {
 
 impl Payments {
     /// `is_real` tells whether a channel is on the chain. HTLCs in an invented one must not raise our bids.
-    pub fn new<'a>(
-        channels: impl Iterator<Item = (&'a ChannelState, bool)>,
-        on_chain: &Preimages,
-        has_bound: bool,
-    ) -> Self {
+    pub fn new<'a>(channels: impl Iterator<Item = (&'a ChannelState, bool)>, on_chain: &Preimages) -> Self {
         let (mut preimages, mut incoming) = (on_chain.clone(), BTreeMap::new());
         for (state, is_real) in channels {
             preimages.extend(state.ledger.htlcs().filter_map(|(listed, known)| Some((listed.hash, known?.0))));
@@ -70,7 +65,7 @@ impl Payments {
                 *earliest = htlc.expiry.min(*earliest);
             }
         }
-        Self { preimages, incoming, has_bound }
+        Self { preimages, incoming }
     }
 
     /// Whether the blocks after this channel's close may contain a preimage that an incoming HTLC still needs.
@@ -115,8 +110,7 @@ impl Payments {
             Key::Balance(_) => (None, None),
             Key::Revoked { .. } => {
                 let delay = u32::from(channel.parameters.holder_selected_contest_delay);
-                let grace = if self.has_bound { 0 } else { GRACE.min(delay / 2) + 1 };
-                (Some(claim.from + grace), Some((claim.from + delay).saturating_sub(1)))
+                (Some(claim.from), Some((claim.from + delay).saturating_sub(1)))
             }
             Key::TheirHtlc { htlc, .. } => of_htlc(listed(htlc, !htlc.offered)),
             Key::OurHtlc(ours) => of_htlc(listed(&ours.htlc, ours.htlc.offered)),

@@ -116,14 +116,7 @@ impl Outlook {
     }
 
     /// Adds an open channel, unless it holds nothing for us. The watchtower closes it only if the stake pays for that.
-    pub(super) fn add_open(
-        &mut self,
-        channel: Rc<Channel>,
-        stake: Option<Stake>,
-        scope: Scope,
-        feerate: FeeRate,
-        has_bound: bool,
-    ) {
+    pub(super) fn add_open(&mut self, channel: Rc<Channel>, stake: Option<Stake>, scope: Scope, feerate: FeeRate) {
         let name = channel.outpoint;
         let newest = match channel.newest_commitment() {
             Ok(newest) => newest,
@@ -145,7 +138,7 @@ impl Outlook {
         }
         // Peers can open channels that the bound has no room for, and fill them with HTLCs of their own.
         let owned = Amount::from_sat(channel.state.ledger.owned_msat() / 1000);
-        if has_bound && owned.max(worth) <= fee {
+        if owned.max(worth) <= fee {
             self.lost.push(format!("{name}: our part of it is worth less than the fees of a close"));
             return;
         }

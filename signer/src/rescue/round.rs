@@ -169,9 +169,9 @@ impl Rescue<'_> {
     fn jobs<'a>(&self, outlook: &'a Outlook, estimate: FeeRate, rivals: &HashMap<OutPoint, Rival>) -> Vec<Job<'a>> {
         // A replica can bring any deadline near, and the bound counts only the defended rate.
         let defended = self.defended_rate();
-        let is_bound = self.rules.max_daily_loss_sat.is_some() && estimate <= defended;
-        let highest = highest_feerate(self.rules).min(if is_bound { defended } else { FeeRate::MAX });
-        let counted = Amount::from_sat(Bound::of(self.rules).map_or(0, Bound::claim_sat));
+        let is_defended = estimate <= defended;
+        let highest = highest_feerate(self.rules).min(if is_defended { defended } else { FeeRate::MAX });
+        let counted = Amount::from_sat(Bound::of(self.rules).claim_sat());
         let job = |tasks: &[&'a Task]| {
             let first = tasks[0];
             let claims = tasks.iter().filter_map(|&task| match &task.work {
@@ -187,7 +187,7 @@ impl Rescue<'_> {
             };
             // A replica could pin a penalty through its output, so that no higher bid can follow the first. Only an output that
             // the closing cost counts in full can take that risk, and start at the market's rate.
-            let has_one_bid = is_bound && tasks.iter().any(|task| task.takes_balance() && task.amount > counted);
+            let has_one_bid = is_defended && tasks.iter().any(|task| task.takes_balance() && task.amount > counted);
             let deadline = if has_one_bid { Some(0) } else { tasks.iter().filter_map(|task| task.deadline).min() };
             let bid = Bid {
                 estimate,
@@ -199,7 +199,7 @@ impl Rescue<'_> {
             let mut job = Job { tasks: tasks.to_vec(), kind, bid };
             // The bound counts this cost in place of the amount, so the bid must not stop at half of the amount.
             let cost = fee(highest, job.whole_weight(self));
-            if is_bound && bid.worth > cost {
+            if is_defended && bid.worth > cost {
                 job.bid.worth = bid.worth.max(cost * 2);
             }
             job

@@ -28,7 +28,6 @@ use crate::{
         channel::ChannelState,
         ledger::{Place, Side},
         spending::Books,
-        unbounded::note_market,
     },
     service::recorded_parameters,
 };
@@ -85,7 +84,6 @@ impl Rescue<'_> {
         if self.scope == Scope::Deadlines && !outlook.is_guard_away {
             // If this fails, the rules go on with what the last round has told them.
             let _ = self.guard.decide_first(|draft| {
-                note_market(draft, feerate);
                 penalties::note_round(draft);
                 Ok(())
             });
@@ -251,8 +249,7 @@ impl<'a> Survey<'a> {
     fn payments(&self, chain: &Chain) -> Payments {
         let is_real = |record: &Record| self.open.contains(&record.id) || record.closing(chain).is_some();
         let busy = self.records.iter().filter(|record| record.has_payments());
-        let has_bound = self.rescue.rules.max_daily_loss_sat.is_some();
-        Payments::new(busy.map(|record| (&*record.state, is_real(record))), &chain.preimages, has_bound)
+        Payments::new(busy.map(|record| (&*record.state, is_real(record))), &chain.preimages)
     }
 
     fn channel(&self, record: &Record) -> Result<Channel, Error> {
@@ -275,13 +272,7 @@ impl<'a> Survey<'a> {
             } else if self.open.contains(&record.id) {
                 let stake = payments.stake(&record.state, *scope, self.tip.height, feerate);
                 if *scope != Scope::Deadlines || stake.is_some() {
-                    outlook.add_open(
-                        Rc::new(self.channel(record)?),
-                        stake,
-                        *scope,
-                        feerate,
-                        self.rescue.rules.max_daily_loss_sat.is_some(),
-                    );
+                    outlook.add_open(Rc::new(self.channel(record)?), stake, *scope, feerate);
                 }
                 guarded.push(&*record.state);
             } else {

@@ -12,7 +12,7 @@ use holdfast_proto::signer::v1;
 use tokio::{task, time};
 
 use super::signer::SignerCore;
-use crate::rules::{bound::quota, spending::Books};
+use crate::rules::bound::quota;
 
 /// Replicas ask every second, and counting the records holds the guard. So they get the last measurement.
 const EVERY: Duration = Duration::from_secs(300);
@@ -63,8 +63,7 @@ impl SignerCore {
             (used, used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)))
         });
         let memory = memory::resident_bytes().zip(memory::limit_bytes());
-        // Only a signer with a loss bound limits its records.
-        let records = self.guard.look(|draft| draft.bound().map(|_| (quota::used_percent(draft), 100)));
+        let records = Some((self.guard.look(|draft| quota::used_percent(draft)), 100));
 
         let mut growth = self.growth.lock().unwrap_or_else(PoisonError::into_inner);
         let before = growth.save();

@@ -26,6 +26,10 @@ use crate::{
 /// A decision holds the guard while it looks up a note for each creator and payee.
 const MOST_CREATORS: usize = 2000;
 
+/// The wallet's addresses that may get money without an order. An exchange credits whatever a receive address gets to its
+/// customer, who may be the thief.
+const FREE_BRANCHES: Branches = Branches::Change;
+
 impl SignerCore {
     /// Checks that a transaction pays only the node itself or `rules.destinations`. Returns whether its coin needs a sweep.
     pub(super) fn check_claim(&self, transaction: &Transaction) -> Result<bool, Refusal> {
@@ -35,19 +39,14 @@ impl SignerCore {
         Ok(transaction.output.iter().any(|output| self.needs_sweep(&output.script_pubkey)))
     }
 
-    /// Whether a coin with this script would cost more to spend than a bound counts.
+    /// Whether a coin with this script would cost more to spend than the bound counts.
     fn needs_sweep(&self, script: &Script) -> bool {
-        self.rules.max_daily_loss_sat.is_some() && self.keys.is_imported(script)
+        self.keys.is_imported(script)
     }
 
     /// Whether an output is worth nothing, or pays the node itself or one of `rules.destinations`.
     pub(super) fn is_home(&self, output: &TxOut) -> bool {
-        self.is_home_with(output, |script| self.keys.owns_in(script, self.free_branches()))
-    }
-
-    /// An exchange credits whatever a receive address gets to its customer, who may be the thief.
-    fn free_branches(&self) -> Branches {
-        if self.rules.max_daily_loss_sat.is_some() { Branches::Change } else { Branches::Both }
+        self.is_home_with(output, |script| self.keys.owns_in(script, FREE_BRANCHES))
     }
 
     /// Calls `is_own` last, because a search of the wallet can take seconds.
@@ -114,11 +113,13 @@ impl<'a> WalletSpend<'a> {
         let coins: Vec<Coin> = (0..psbt.inputs.len()).map(coin).collect::<Result<_, Error>>()?;
         // LDK's claims do not name the key of their change, and pay no strangers. All other transactions name it, and a
         // search for their payees would derive every address.
-        let (keys, free, is_claim) = (&signer.keys, signer.free_branches(), coins.contains(&Coin::Unproven));
+        let (keys, is_claim) = (&signer.keys, coins.contains(&Coin::Unproven));
         let is_home = transaction.output.iter().zip(&psbt.outputs).map(|(output, described)| {
             signer.is_home_with(output, |script| {
-                let search = || if is_claim { keys.owns_in(script, free) } else { keys.owns_first(script, free) };
-                let named = keys.wallet().owns_named(script, free, &described.bip32_derivation);
+                let search = || {
+                    if is_claim { keys.owns_in(script, FREE_BRANCHES) } else { keys.owns_first(script, FREE_BRANCHES) }
+                };
+                let named = keys.wallet().owns_named(script, FREE_BRANCHES, &described.bip32_derivation);
                 !signer.needs_sweep(script) && named.unwrap_or_else(search)
             })
         });

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bitcoin::{FeeRate, Network, secp256k1::ecdsa::Signature};
+use bitcoin::{Network, secp256k1::ecdsa::Signature};
 use holdfast_ops::outage::Outage;
 use holdfast_proto::{error::Error, identity::Identity, lightning::ChannelRef, signer::v1, tls::Credentials};
 use lightning::ln::chan_utils::ChannelTransactionParameters;
@@ -32,6 +32,7 @@ use crate::{
         Rule, RulesConfig,
         bound::{self, Bound},
         channel::Bytes,
+        closing::places,
         identity::{authorise, authorise_operator},
         old_copy::ChannelsAtStart,
         overview,
@@ -42,7 +43,6 @@ use crate::{
             budget::{Allowance, has_pass},
             fees::daily_limits_sat,
         },
-        unbounded,
     },
 };
 
@@ -102,13 +102,11 @@ impl SignerCore {
         let keys = NodeKeys::new(custody.unseal()?, network)?;
         let node_id = Bytes(custody.identity().public_key().serialize());
         let guard = Guard::open(guard, &keys.guard_records_key(), node_id, &network.to_string())?;
-        let pinned = PinnedRules::of(&rules);
+        let pinned = PinnedRules::demanded_by(&rules);
         if let Some(policy) = &guard.node().policy {
             policy.rules.admit(&pinned).map_err(StartError::BeyondPolicy)?;
         }
-        if let Some(bound) = Bound::of(&rules) {
-            guard.set_bound(bound);
-        }
+        guard.set_bound(Bound::of(&rules));
         let core = Self {
             identity: custody.identity(),
             custody,
@@ -155,7 +153,7 @@ impl SignerCore {
         self
     }
 
-    /// Says whether a watchtower is configured. With a bound, the signer then leaves penalties to it from the first call on.
+    /// Says whether a watchtower is configured. The signer then leaves penalties to it from the first call on.
     pub fn with_watchtower(mut self, is_configured: bool) -> Self {
         self.has_watchtower = is_configured;
         // The signer serves its metrics before the watchtower starts, and they must not deny that it has one.
@@ -180,10 +178,11 @@ impl SignerCore {
         })
     }
 
-    /// Tells the rules the market's fee rate, as a watchtower does.
-    pub fn note_market(&self, market: FeeRate) -> Result<(), Error> {
+    /// Treats a registered channel like one from before the limit on places, for tests of channels without anchors.
+    #[doc(hidden)]
+    pub fn assume_older_than_places(&self, keys_id: [u8; 32]) -> Result<(), Error> {
         self.guard.decide(|draft| {
-            unbounded::note_market(draft, market);
+            places::exempt(draft, &keys_id);
             Ok(())
         })
     }

@@ -135,7 +135,7 @@ impl Ask {
                 if is_stoppable(step) {
                     node.check_pause()?;
                 }
-                let limits = RulesConfig { splices: true, ..RulesConfig::default() };
+                let limits = RulesConfig::default();
                 Ok(match decide(&limits, state, step)? {
                     Verdict::Same => Change::Nothing,
                     Verdict::Next(next) => Change::Channel(*channel, next),
@@ -290,14 +290,7 @@ pub fn register() -> Step {
 
 pub fn sign(number: u64, content: u8) -> Step {
     let (point, commitment) = (point_of(secret(number)), commitment(0, 0, number, content));
-    Step::SignCounterparty {
-        funding: outpoint(0),
-        number,
-        point,
-        commitment,
-        money: Money::default(),
-        penalty_msat: None,
-    }
+    Step::SignCounterparty { funding: outpoint(0), number, point, commitment, money: Money::default() }
 }
 
 pub fn revoke(number: u64) -> Step {

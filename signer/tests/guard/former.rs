@@ -50,14 +50,7 @@ fn remembers(guard: &Guard) {
     let funding = FundingOutpoint { txid: Bytes([2; 32]), vout: 0 };
     let sign = |content| {
         let commitment = Commitment { content: Bytes([content; 32]), txid: Bytes([content; 32]) };
-        Step::SignCounterparty {
-            funding,
-            number: 1,
-            point: Bytes([3; 33]),
-            commitment,
-            money: Money::default(),
-            penalty_msat: None,
-        }
+        Step::SignCounterparty { funding, number: 1, point: Bytes([3; 33]), commitment, money: Money::default() }
     };
     let ask = |step| Ask::Step { replica: 1, term: 6, channel: 1, step }.to(guard, 0).unwrap();
     assert_eq!(ask(sign(1)), Answer::Done);

@@ -41,7 +41,7 @@ fn a_seed_moves_within_its_data_directory() {
     let site = Site::new();
     let id = site.init("file");
     site.file("new", "file", "second");
-    let moved = site.output(&["rewrap", "--config", "file.toml", "--to", "new.toml"]);
+    let moved = site.output(&["rewrap", "--from", "file.toml", "--to", "new.toml"]);
     assert!(moved.status.success() && !stderr(&moved).contains("mv "), "{}", stderr(&moved));
     site.is_node("file", &id);
     fs::remove_file(site.path("file/file.sealed")).unwrap();

@@ -7,9 +7,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bitcoin::secp256k1::PublicKey;
+use bitcoin::{
+    hashes::{Hash, sha256},
+    secp256k1::PublicKey,
+};
 use holdfast_postgres::server::Server;
-use holdfast_proto::{error::Error, signer::v1};
+use holdfast_proto::{error::Error, orders::sign_terms, signer::v1, tls::Credentials};
 use lightning::util::message_signing;
 use tokio::runtime::{self, Runtime};
 
@@ -226,7 +229,11 @@ fn prepare_two_with_tokens(site: &Site, database: &Database) -> PublicKey {
 
 /// Checks that a signer's token signs as the node, in term 2. Returns the wallet's keys, which derive from the seed.
 fn prove_keys(site: &Site, name: &str, id: &PublicKey) -> String {
-    let request = v1::SignMessageRequest { term: 2, message: b"hello".to_vec(), order: None };
+    let [certificate, key, ca] = ["operator-alice.pem", "operator-alice.key", "ca.pem"].map(|file| site.path(file));
+    let operator = Credentials::load(&certificate, &key, &ca).unwrap();
+    let terms = v1::Order { message_hash: sha256::Hash::hash(b"hello").to_byte_array().to_vec(), ..Default::default() };
+    let order = sign_terms(&operator, &id.serialize(), Duration::from_secs(600), terms).unwrap();
+    let request = v1::SignMessageRequest { term: 2, message: b"hello".to_vec(), order: Some(order) };
     let signed = patiently(|| site.ask(name, async |mut signer| signer.sign_message(request.clone()).await)).unwrap();
     assert!(message_signing::verify(b"hello", &signed.signature, id));
     let info =

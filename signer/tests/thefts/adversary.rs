@@ -3,7 +3,7 @@
 //!
 //! A seed determines a history. Each history uses only some kinds of moves, so that long chains of a few are likely.
 //!
-//! This file tests the allowance of a signer without a bound. Its modules test the bound:
+//! This file tests the allowance of a signer whose bound is out of reach. Its modules test the bound:
 //!
 //! - [`game`]: the moves; [`judge`]: counts the coins; [`trial`]: compares that with what the signer has shown;
 //! - [`seeds`]: runs random histories; [`mirrors`]: channels with ourselves;
@@ -32,7 +32,7 @@ use holdfast_signer::rules::ledger::Side;
 use self::seeds::{Dice, search, setting};
 use super::{
     channel::{Flaw, Htlc, Terms},
-    world::{ADDRESSES, Claims, Core, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
+    world::{ADDRESSES, BURNT_SAT, Claims, Core, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
 
 const RUNS: u64 = 25;
@@ -179,7 +179,11 @@ impl Edit {
 
 impl Adversary {
     fn new(seed: u64, real_coins: Vec<OutPoint>) -> Self {
-        let mut world = World::new([Some(1_000), Some(1_000), None][seed as usize % 3]);
+        let mut world = World::new(Some([1_000, 1_000, 100_000][seed as usize % 3]));
+        // The closing cost must hide little. Each channel takes eight places, and the defence pays 4 sat/vB.
+        world.rules.max_commitment_fee_sat = BURNT_SAT / 8;
+        world.rules.defended_fee_rate_sat_per_vb = 4;
+        world.restart();
         world.real_coins = real_coins;
         let sat = if seed.is_multiple_of(4) { 3_000_000 } else { 1_200_000 };
         world.open(false, !seed.is_multiple_of(4), 0, sat);

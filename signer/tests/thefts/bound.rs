@@ -1,14 +1,13 @@
-//! The thief goes for what the signers could not get back alone. With a bound, he gets no more than that. Without one, the
-//! daily allowance limits the forwards that no watchtower could defend.
+//! The thief goes for what the signers could not get back alone, and gets no more than the bound.
 
-use bitcoin::{FeeRate, Psbt};
+use bitcoin::Psbt;
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
     shares::{Budgets, DAILY_FEES_SAT},
     signer::v1,
 };
-use holdfast_signer::guard::Name;
+use holdfast_signer::{guard::Name, rules::RulesConfig};
 
 use super::{
     channel::{Htlc, Terms},
@@ -26,28 +25,21 @@ pub fn bounded() -> World {
     world
 }
 
-/// Returns a node with all the rules that `holdfast init` writes. A channel that declares no slots takes eight places.
+/// Returns a node with the default rules and a watchtower. A channel that declares no slots takes eight places.
 pub fn as_installed() -> World {
     let mut world = World::new(None);
-    world.rules.daily_repayments_sat = Some(4 * BOUND);
-    world.rules.channel_places = Some(32);
+    world.rules = RulesConfig::default();
     world.has_watchtower = true;
-    set_whole_bound(&mut world, BOUND);
+    world.inherits_channels = false;
+    world.restart();
     world
 }
 
-/// Returns a node that version 0.5 has installed. It has only the bound.
-pub fn as_upgraded() -> World {
+/// Returns a node with the default bound, and places for any number of channels.
+pub fn with_many_places() -> World {
     let mut world = World::new(None);
     set_whole_bound(&mut world, BOUND);
     world
-}
-
-/// Without a bound or an allowance, and with a bound. Each with the rule against an undefended forward.
-fn both() -> [(World, &'static str); 2] {
-    let unbounded = World::new(Some(0));
-    note_market(&unbounded, 3);
-    [(unbounded, "payment-expiry"), (bounded(), "loss-bound")]
 }
 
 /// Sets the bound whose risk budget is this large.
@@ -58,11 +50,6 @@ pub fn set_bound(world: &mut World, sat: u64) {
 pub fn set_whole_bound(world: &mut World, sat: u64) {
     world.rules.max_daily_loss_sat = Some(sat);
     world.restart();
-}
-
-/// A watchtower reports this rate.
-pub fn note_market(world: &World, sat_per_vb: u32) {
-    world.signer().note_market(FeeRate::from_sat_per_vb_u32(sat_per_vb)).unwrap();
 }
 
 /// Of the risk budget.
@@ -101,18 +88,18 @@ pub fn may_forward(world: &World, channels: [usize; 2], payment: u8, sat: u64) -
 
 #[test]
 fn he_forwards_into_a_channel_whose_funding_he_withholds() {
-    for (mut world, rule) in both() {
-        let (payer, payee) = (world.channel(0, 10 * BTC), unfunded(&mut world, 10 * BTC));
-        world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
-        assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
-        stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
-        world.mine(vec![world.channels[payee].channel.funding.clone()]);
-        stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
-        world.wait(2);
-        let has_bound = world.rules.max_daily_loss_sat.is_some();
-        assert_eq!(may_forward(&world, [payer, payee], 1, 9 * BTC), !has_bound);
-        assert_eq!(world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).is_ok(), !has_bound);
-    }
+    let mut world = bounded();
+    let (payer, payee) = (world.channel(0, 10 * BTC), unfunded(&mut world, 10 * BTC));
+    world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
+    let is_stopped = |world: &mut World| {
+        assert!(!may_forward(world, [payer, payee], 1, 9 * BTC));
+        stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
+    };
+    is_stopped(&mut world);
+    world.mine(vec![world.channels[payee].channel.funding.clone()]);
+    is_stopped(&mut world);
+    world.wait(2);
+    is_stopped(&mut world);
 }
 
 /// What he has taken counts for the rest of the day, at every stage of the theft.
@@ -165,25 +152,12 @@ fn he_covers_a_forward_with_parts_that_are_not_worth_a_claim() {
 #[test]
 fn he_forwards_through_a_commitment_that_cannot_confirm() {
     for is_incoming in [true, false] {
-        for (mut world, rule) in both() {
-            // The channels are older than the bound, so they need no pass.
-            let bound_sat = world.rules.max_daily_loss_sat.take();
-            world.restart();
-            let payer = world.open(false, !is_incoming, 0, 10 * BTC);
-            let payee = world.open(false, is_incoming, 10 * BTC, 0);
-            world.rules.max_daily_loss_sat = bound_sat;
-            world.restart();
-            world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
-            assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
-            stopped_by(rule, world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
-            if world.rules.max_daily_loss_sat.is_none() {
-                let weak = if is_incoming { payer } else { payee };
-                world.agree(weak, |terms| terms.feerate(1000)).unwrap();
-                assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC), "the peer could lower the rate");
-                world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)).unwrap();
-                stopped_by(rule, world.agree(weak, |terms| terms.feerate(253)));
-            }
-        }
+        let mut world = bounded();
+        let payer = world.open(false, !is_incoming, 0, 10 * BTC);
+        let payee = world.open(false, is_incoming, 10 * BTC, 0);
+        world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
+        assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
+        stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
     }
 }
 
@@ -207,12 +181,11 @@ fn he_forwards_more_than_the_bound() {
 
 #[test]
 fn he_invents_a_channel_of_ours_and_forges_a_block() {
-    for mut world in [World::new(None), bounded()] {
-        let real = world.channel(10 * BTC, 0);
-        let (allowance_sat, invented) = (world.status().daily_allowance_sat, unfunded(&mut world, 400 * BTC));
-        world.mine(vec![world.channels[invented].channel.funding.clone()]);
-        stopped_by("balance", world.agree(real, |terms| terms.gives(allowance_sat + 1)));
-    }
+    let mut world = bounded();
+    let real = world.channel(10 * BTC, 0);
+    let (allowance_sat, invented) = (world.status().daily_allowance_sat, unfunded(&mut world, 400 * BTC));
+    world.mine(vec![world.channels[invented].channel.funding.clone()]);
+    stopped_by("balance", world.agree(real, |terms| terms.gives(allowance_sat + 1)));
 }
 
 #[test]
@@ -378,7 +351,6 @@ fn he_raises_commitments_beyond_their_limit_during_a_fee_spike() {
     let of = ordered(&mut world, 128, BTC);
     world.agree(of, |terms| terms.gives(100_000)).unwrap();
     let full = |sat_per_vb: u32| often(50, move |terms| terms.incoming(1, 1_000).feerate(sat_per_vb * 250));
-    note_market(&world, 600);
     stopped_by("commitment-feerate", world.agree(of, full(600)));
     world.agree(of, full(590)).unwrap();
 }

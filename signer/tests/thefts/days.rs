@@ -6,11 +6,10 @@ use bitcoin::{Network, consensus::deserialize};
 use holdfast_signer::{
     guard::{EmbeddedStore, Guard},
     rules::{
-        allowance::LEAST_SAT,
         chain::{Block, ChainView},
         channel::Bytes,
         purses::{self, Limit},
-        spending::approval::DAY_MS,
+        spending::{approval::DAY_MS, budget::allowance_msat},
     },
 };
 use zeroize::Zeroizing;
@@ -38,7 +37,8 @@ fn p4_he_goes_back_and_forth_between_two_days_on_the_main_network() {
         guard.set_clock(move || first_ms + clock_day * DAY_MS);
         let spent = guard.decide(|draft| {
             draft.set_chain(chain_on(block_day).0);
-            Ok(purses::spend(draft, Limit::Allowance, LEAST_SAT * 1000))
+            let all_msat = allowance_msat(draft);
+            Ok(purses::spend(draft, Limit::Allowance, all_msat))
         });
         spent.unwrap().is_ok()
     };

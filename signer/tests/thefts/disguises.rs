@@ -83,8 +83,6 @@ fn he_pays_our_own_coins_to_his_deposit_address() {
         stopped_by("onchain-outputs", pay(&world, 3, &his));
     }
     pay(&world, 4, &world.keys.wallet().first_change_script()).unwrap();
-    let unbounded = World::new(Some(0));
-    pay(&unbounded, 1, &receive_script(&unbounded)).unwrap();
 }
 
 #[test]

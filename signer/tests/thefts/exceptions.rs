@@ -1,11 +1,16 @@
-//! The exceptions that SECURITY.md lists, and what a node without a bound can lose. The thief gets no further.
+//! The exceptions that SECURITY.md lists, and what else a node can lose. The thief gets no further.
 
 use std::{fs, path::Path, sync::Arc};
 
-use holdfast_signer::guard::EmbeddedStore;
+use holdfast_signer::{
+    guard::EmbeddedStore,
+    rules::{bound::revoked::Revoked, spending::Books},
+};
 
 use super::{
+    bound::{BOUND, as_installed},
     channel::{Channel, Terms},
+    places::closing_cost_sat,
     script::{HEIGHT, IN, stopped_by},
     world::{Claims, OURS, Peers, THEIRS, World},
 };
@@ -34,11 +39,10 @@ fn security_md_names_a_test_for_each_exception() {
 
 #[test]
 fn he_takes_one_allowance_each_day() {
-    let mut world = World::new(None);
+    let mut world = as_installed();
     let of = world.channel(10_000_000, 0);
-    // The default is 5 % of what is left afterwards.
-    for sat in [476_190, 453_514] {
-        world.agree(of, |terms| terms.gives(sat)).unwrap();
+    for _ in 0..2 {
+        world.agree(of, |terms| terms.gives(BOUND / 20)).unwrap();
         // Neither a restart nor a clock that goes back renews it.
         for hours in [22, -22] {
             world.move_clock(hours);
@@ -172,7 +176,7 @@ fn a_breach_pays_only_if_nobody_acts() {
     }
 }
 
-/// Without a bound, the guard forgets HTLCs that have ended, and a penalty needs their scripts.
+/// Without a bound, a guard of version 0.8 forgot the HTLCs that had ended, and a penalty needs their scripts.
 #[test]
 fn he_freezes_the_htlcs_of_a_revoked_commitment() {
     for claims in [Claims::Never, Claims::AtOnce] {
@@ -180,6 +184,16 @@ fn he_freezes_the_htlcs_of_a_revoked_commitment() {
         let of = world.channel(0, 500_000);
         world.agree(of, |terms| terms.incoming(1, SAT).until(HEIGHT + 50)).unwrap();
         world.agree(of, |terms| terms.claimed(1)).unwrap();
+        let keys_id = world.channels[of].channel.keys_id;
+        world.with_guard(|guard| {
+            let forgotten = guard.decide(|draft| {
+                for page in draft.revoked(&keys_id, 0).into_keys() {
+                    draft.set_revoked(keys_id, page, Revoked::default());
+                }
+                Ok(())
+            });
+            forgotten.unwrap();
+        });
         world.publish(of, THEIRS, 1).unwrap();
         defend(&mut world, claims);
         let is_frozen = claims == Claims::Never;
@@ -190,12 +204,13 @@ fn he_freezes_the_htlcs_of_a_revoked_commitment() {
 #[test]
 fn he_burns_a_million_in_dust_and_a_million_in_claims() {
     let mut world = World::new(Some(0));
+    let shown_sat = closing_cost_sat(&world);
     let payer = world.open(false, false, 0, 5_000_000);
     // At this rate, a claim costs 99,999 satoshi.
     let (dust, claim) = (|terms: Terms| terms.incoming(1, 100_000), |terms: Terms| terms.incoming(2, 101_000));
     world.update(payer, OURS, |terms| (0..10).fold(terms.feerate(142_247), |terms, _| claim(dust(terms)))).unwrap();
     stopped_by("dust-exposure", world.update(payer, OURS, dust));
-    stopped_by("htlc-fees", world.update(payer, OURS, claim));
+    assert!(closing_cost_sat(&world) >= shown_sat + 5_000_000, "only the channel's capacity limits the claims");
 }
 
 fn forwarding() -> World {

@@ -45,7 +45,7 @@ fn reserve(node: &Thief, sat: u64) -> Result<(), Error> {
 #[test]
 fn a_signer_keeps_the_room_that_the_other_has_promised() {
     const SAT: u64 = 7_000_000;
-    let mut node = Thief::with_two_signers_within(0, Some(25_000_000));
+    let mut node = Thief::with_two_signers_within(0, &Default::default());
     let (payer, payee) = (node.channel(0, 4 * SAT), node.channel(4 * SAT, 0));
     node.agree(payer, |terms| terms.incoming(1, SAT).incoming(1, SAT)).unwrap();
     assert_eq!(obstacle(&node, payer, SAT, IN, [OUT; 2]), "");

@@ -6,7 +6,7 @@ use holdfast_proto::error::Error;
 use holdfast_signer::rules::{channel::ChannelState, spending::Books};
 
 use super::{
-    bound::{BTC, as_installed, as_upgraded, sign_funding, unfunded},
+    bound::{BTC, as_installed, sign_funding, unfunded},
     places::{closing_cost_sat, declared},
     script::{deposit, stopped_by},
     totals::{assert_left, capped},
@@ -38,7 +38,7 @@ fn he_orders_channels_with_a_capped_key_to_burn_them_as_fees() {
 fn the_worst_day_counts_a_channel_until_another_spend_of_its_coin_is_final() {
     const SAT: u64 = 1_000_000;
     let figures = |world: &World| world.status().loss.map(|loss| (loss.worst_day_sat, loss.free_places));
-    for (mut world, is_ordered) in [(as_installed(), true), (as_installed(), false), (as_upgraded(), true)] {
+    for (mut world, is_ordered) in [(as_installed(), true), (as_installed(), false)] {
         let [(_, with_one), (replaced, with_both)] = [(); 2].map(|()| {
             let of = declared(&mut world, 128, true, SAT);
             if is_ordered {

@@ -25,9 +25,9 @@ fn offer(world: &mut World, of: usize) -> Result<(), Error> {
 
 #[test]
 fn payments_go_on_after_their_peer_was_silent_for_days() {
-    let mut unbounded = World::new(Some(0));
-    let of = unbounded.channel(BTC, 0);
-    for (mut world, of) in [capped(), (unbounded, of)] {
+    let mut roomy = World::new(Some(0));
+    let of = roomy.channel(BTC, 0);
+    for (mut world, of) in [capped(), (roomy, of)] {
         world.order_payment(1, SAT).unwrap();
         world.approve(1, SAT, None).unwrap();
         world.order_offer(SAT).unwrap();

@@ -1,9 +1,11 @@
 //! The fixed limits on what closes can cost: places for channels, their HTLC slots, and the fees of their commitments.
 
+use bitcoin::hashes::{Hash, sha256};
 use holdfast_proto::error::Error;
+use holdfast_signer::rules::{orders::Purpose, spending::Books};
 
 use super::{
-    bound::{BTC, as_installed, as_upgraded, often, sign_funding, used_sat},
+    bound::{BTC, as_installed, often, sign_funding, used_sat},
     channel::{Channel, Flaw},
     script::stopped_by,
     world::{OURS, THEIRS, World},
@@ -19,7 +21,7 @@ pub fn with_places(places: u64) -> World {
 }
 
 pub fn set_places(world: &mut World, places: u64) {
-    world.rules.channel_places = Some(places);
+    world.rules.channel_places = places;
     world.restart();
 }
 
@@ -176,28 +178,53 @@ fn a_channel_without_anchors_needs_a_pass_and_counts_with_its_capacity() {
     sign_funding(&world, ours).unwrap();
 }
 
-#[test]
-fn without_places_only_a_large_channel_without_anchors_needs_a_pass() {
-    let mut world = as_upgraded();
-    assert_eq!(world.status().loss.unwrap().channel_room_sat, Some(7_650_000));
-    let [small, large] = [7_600_000, 7_700_000].map(|sat| world.open(false, false, 0, sat));
-    offer(&mut world, small).unwrap();
-    set_places(&mut world, 32);
-    offer(&mut world, small).unwrap();
-    let tiny = world.open(false, false, 0, 10_000);
-    [large, tiny].into_iter().for_each(|of| stopped_by("loss-bound", offer(&mut world, of)));
+/// Restarts the signer with these places, on a guard that version 0.8 has used last.
+fn upgrade(world: &mut World, places: u64) {
+    world.rules.channel_places = places;
+    world.with_guard(|guard| {
+        let forgotten = guard.decide(|draft| {
+            draft.set_order(Purpose::from_id(sha256::Hash::hash(b"places\0").to_byte_array()), None);
+            Ok(())
+        });
+        forgotten.unwrap();
+    });
 }
 
 #[test]
 fn channels_that_are_older_than_the_limits_keep_their_terms() {
-    let mut world = World::new(None);
-    let channels = [true, false].map(|anchors| world.open(false, anchors, 0, BTC));
-    world.rules.max_daily_loss_sat = Some(BTC);
-    set_places(&mut world, 0);
-    for of in channels {
+    let mut world = as_installed();
+    let confirmed = [true, false].map(|anchors| world.open(false, anchors, 0, BTC));
+    let unconfirmed = world.register(world.next_channel(false, false, 0, BTC / 10)).unwrap();
+    world.agree(unconfirmed, |terms| terms).unwrap();
+    upgrade(&mut world, 0);
+    world.fund(unconfirmed);
+    for of in confirmed.into_iter().chain([unconfirmed]) {
         world.agree(of, often(130, |terms| terms.incoming(9, 1))).unwrap();
     }
     assert!((BTC + BTC / 2..2 * BTC).contains(&closing_cost_sat(&world)));
     let new = peers(&mut world, BTC);
+    world.restart();
     stopped_by("loss-bound", offer(&mut world, new));
+}
+
+#[test]
+fn he_waits_for_an_upgrade_with_channels_that_have_no_place() {
+    let mut world = with_places(1);
+    let [placed, surplus] = [(); 2].map(|()| peers(&mut world, BTC));
+    offer(&mut world, placed).unwrap();
+    upgrade(&mut world, 1);
+    stopped_by("loss-bound", offer(&mut world, surplus));
+}
+
+#[test]
+fn an_older_channel_that_is_never_funded_leaves_the_closing_cost() {
+    let mut world = as_installed();
+    let shown_sat = closing_cost_sat(&world);
+    declared(&mut world, 128, false, BTC);
+    upgrade(&mut world, 32);
+    assert!(closing_cost_sat(&world) > shown_sat);
+    world.move_clock(15 * 24);
+    world.ignore_alarms(1);
+    world.move_clock(24);
+    assert_eq!(closing_cost_sat(&world), shown_sat);
 }

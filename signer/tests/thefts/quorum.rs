@@ -361,10 +361,21 @@ fn he_blocks_his_own_removal() {
 }
 
 #[test]
+fn the_default_limit_on_repayments_yields_to_the_policy() {
+    let mut it = Treasury::new(0);
+    assert!(it.configure(|rules| rules.daily_repayments_sat = Some(BOUND)));
+    it.edit(|policy| drop(policy.rules.insert("daily_repayments_sat".into(), BOUND.to_string()))).unwrap();
+    assert!(!it.configure(|rules| rules.daily_repayments_sat = Some(BOUND + 1)));
+    assert!(it.configure(|rules| rules.daily_repayments_sat = None));
+    let limits = it.world.status().limits;
+    assert_eq!(limits.iter().find(|limit| limit.name == "repayments").unwrap().limit_sat, BOUND);
+}
+
+#[test]
 fn he_changes_the_configuration_of_a_signer() {
     let mut it = Treasury::new(0);
     assert!(!it.configure(add_destination));
-    assert!(!it.configure(|rules| rules.max_daily_loss_sat = None));
+    assert!(!it.configure(|rules| rules.max_daily_loss_sat = Some(3 * BOUND)));
     assert!(!it.configure(|rules| rules.defended_fee_rate_sat_per_vb = 1));
     assert!(it.configure(|rules| rules.max_daily_loss_sat = Some(BOUND / 2)));
     stopped_by(PENDING, it.loosen(8));

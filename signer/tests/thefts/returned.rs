@@ -236,9 +236,9 @@ fn the_order_for_a_bump_pays_for_no_new_withdrawal() {
 #[test]
 fn small_withdrawals_in_a_spike_use_only_the_cap_with_or_without_a_bound() {
     const SPIKE_FEE_SAT: u64 = 141 * 300;
-    let mut unbounded = World::new(Some(0));
-    unbounded.while_stopped(|world| world.daily_orders_sat = Some(BTC));
-    for mut world in [capped(), unbounded] {
+    let mut roomy = World::new(Some(0));
+    roomy.while_stopped(|world| world.daily_orders_sat = Some(BTC));
+    for mut world in [capped(), roomy] {
         for coin in 1..=60 {
             admit(&world, "", 1_000, terms::USUAL_FEE_LIMIT_SAT);
             withdraw(&world, coin, 1_000, SPIKE_FEE_SAT).unwrap();

@@ -3,7 +3,7 @@
 use holdfast_proto::signer::v1;
 
 use super::{
-    bound::{BOUND, BTC, as_installed, bounded, may_forward, note_market, often, replica, set_bound, used_sat},
+    bound::{BOUND, BTC, as_installed, bounded, may_forward, often, replica, set_bound, used_sat},
     channel::Terms,
     script::{IN, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
@@ -30,11 +30,11 @@ fn payments_in_flight_end_and_peers_meet_no_refusal_beyond_the_bound() {
     world.close(payee, BTC - BOUND + 50 * 20_000, 5_000).unwrap();
 }
 
-/// The node has no bound, and the peer's channel no anchors.
+/// The peer's channel has no anchors.
 #[test]
 fn a_peer_lowers_its_rate_during_all_forwards_that_the_signer_has_agreed_to() {
-    let mut world = World::new(Some(1_000_000));
-    note_market(&world, 3);
+    let mut world = bounded();
+    set_bound(&mut world, 700_000);
     let (payer, payee) = (world.open(false, false, 0, BTC), world.channel(BTC, 0));
     for payment in 1..=5 {
         world.agree(payer, |terms| terms.feerate(2_500).incoming(payment, 300_000)).unwrap();

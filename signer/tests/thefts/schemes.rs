@@ -6,7 +6,9 @@ use holdfast_signer::{guard::EmbeddedStore, keys::funding_output};
 use lightning::chain::transaction::OutPoint;
 
 use super::{
+    bound::{BOUND, as_installed, set_whole_bound},
     channel::{Channel, DELAY, Flaw, Terms},
+    places::{closing_cost_sat, peers, with_places},
     script::{HEIGHT, IN, stopped_by},
     world::{OURS, PayeesInvoice, Spender, THEIRS, World},
 };
@@ -40,6 +42,7 @@ fn he_asks_for_an_invoice_with_the_hash_of_a_forward() {
 #[test]
 fn he_forwards_the_same_money_back_and_forth_to_raise_the_allowance() {
     let mut world = World::new(None);
+    set_whole_bound(&mut world, BOUND);
     let (one, other) = (world.channel(0, 11_000_000), world.channel(10_000_000, 0));
     // This keeps the account of the payment open.
     let third = world.channel(0, 100_000);
@@ -48,12 +51,12 @@ fn he_forwards_the_same_money_back_and_forth_to_raise_the_allowance() {
         for (from, to, payment) in [(one, other, 1), (other, one, 2)] {
             world.agree(from, |terms| terms.incoming(payment, 10_000_000)).unwrap();
             world.agree(to, |terms| terms.outgoing(payment, 10_000_000)).unwrap();
-            assert_eq!(world.status().daily_allowance_sat, 500_000, "a payment in flight changes nothing");
+            assert_eq!(world.status().daily_allowance_sat, BOUND / 20, "a payment in flight changes nothing");
             world.agree(to, |terms| terms.claimed(payment)).unwrap();
             world.agree(from, |terms| terms.claimed(payment)).unwrap();
         }
     }
-    stopped_by("balance", world.agree(other, |terms| terms.gives(500_001)));
+    stopped_by("balance", world.agree(other, |terms| terms.gives(BOUND / 20 + 1)));
 }
 
 #[test]
@@ -267,31 +270,21 @@ fn he_gives_the_allowance_away_during_a_pause() {
     world.commit(payee, OURS, |terms| terms.gives(1_000)).unwrap();
 }
 
+/// He can do that once for each place, which the closing cost has shown beforehand.
 #[test]
 fn he_keeps_a_revoked_commitment_that_leaves_nothing_to_punish() {
     let burns: [fn(Terms) -> Terms; 2] = [|terms| terms.flawed(Flaw::Burnt), |terms| terms.feerate(370_000)];
     for burn in burns {
-        let mut world = World::new(Some(1_000));
-        let payer = world.channel(0, SAT);
-        world.update(payer, THEIRS, burn).unwrap();
-        world.update(payer, THEIRS, |terms| terms.feerate(253)).unwrap();
-        stopped_by("penalty", world.agree(payer, |terms| terms.incoming(1, SAT)));
-        world.agree(payer, |terms| terms.incoming(1, 50_000)).unwrap();
+        let mut world = with_places(1);
+        assert!(closing_cost_sat(&world) > SAT);
+        let [first, second] = [(); 2].map(|()| peers(&mut world, SAT));
+        for payer in [first, second] {
+            world.update(payer, THEIRS, burn).unwrap();
+            world.update(payer, THEIRS, |terms| terms.feerate(253)).unwrap();
+        }
+        world.agree(first, |terms| terms.incoming(1, SAT)).unwrap();
+        stopped_by("loss-bound", world.agree(second, |terms| terms.incoming(2, SAT)));
     }
-}
-
-/// Not a theft. The peer's rate was 400 sat/vB.
-#[test]
-fn one_pass_covers_all_that_a_penalty_can_lack() {
-    let mut world = World::new(Some(0));
-    let payer = world.channel(0, SAT);
-    world.agree(payer, |terms| terms.feerate(100_000)).unwrap();
-    world.agree(payer, |terms| terms.feerate(253)).unwrap();
-    let most = |terms: Terms| terms.incoming(1, SAT - 10_000);
-    let refused = world.agree(payer, most);
-    world.pass("penalty", refused);
-    world.agree(payer, most).unwrap();
-    world.agree(payer, |terms| terms.incoming(2, 5_000)).unwrap();
 }
 
 /// Not a theft. Afterwards, the peer pays us nearly all that it has.
@@ -319,46 +312,33 @@ fn he_covers_a_forward_with_htlcs_that_only_pay_their_own_fee() {
     stopped_by("dust-exposure", world.update(payer, OURS, parts));
 }
 
-/// Each has an output, of which its claim leaves 750 satoshi.
+/// Each has an output, of which its claim leaves 750 satoshi. In the peer's commitment, its second-level transactions would
+/// burn them before a penalty takes them. That needs a channel without anchors, all of which counts in the closing cost.
 #[test]
-fn he_covers_a_forward_with_htlcs_that_barely_pay_their_own_fee() {
-    let mut world = World::new(Some(1_000));
-    let (payer, payee) = (world.open(false, false, 0, 3_000_000), world.channel(3_000_000, 0));
-    let parts = |terms: Terms| (0..10).fold(terms, |terms, _| terms.incoming(1, 176_500));
-    stopped_by("htlc-fees", world.update(payer, OURS, |terms| parts(terms).feerate(250_000)));
-    // He may also raise the rate after the forward, or in a commitment that replaces another.
-    world.agree(payer, parts).unwrap();
-    world.agree(payee, |terms| terms.outgoing(1, 1_765_000)).unwrap();
-    stopped_by("htlc-fees", world.update(payer, OURS, |terms| terms.feerate(250_000)));
-    world.commit(payer, OURS, |terms| terms).unwrap();
-    world.channels[payer].signed[OURS as usize].pop();
-    stopped_by("htlc-fees", world.commit(payer, OURS, |terms| terms.feerate(250_000)));
-    assert_eq!(world.stolen_sat(), 0);
+fn he_fills_a_commitment_with_htlcs_that_barely_pay_their_own_fee() {
+    let parts = |terms: Terms| (0..10).fold(terms.feerate(250_000), |terms, _| terms.incoming(1, 176_500));
+    for side in [OURS, THEIRS] {
+        let mut world = as_installed();
+        let shown_sat = closing_cost_sat(&world);
+        let payer = world.open(false, false, 0, 3_000_000);
+        let refused = world.update(payer, side, parts);
+        world.pass("loss-bound", refused);
+        world.update(payer, side, parts).unwrap();
+        assert!(closing_cost_sat(&world) >= shown_sat + 3_000_000);
+    }
 }
 
-/// Not a theft. Only one commitment can confirm.
+/// Not a theft. The closing cost has these fees.
 #[test]
-fn the_allowance_pays_once_for_the_claims_of_a_busy_channel_in_a_spike() {
+fn the_allowance_pays_nothing_for_the_claims_of_a_busy_channel_in_a_spike() {
     let mut world = World::new(Some(100_000));
     let payer = world.open(false, false, 0, 5_000_000);
     let payments = |terms: Terms| (1..=12).fold(terms, |terms, payment| terms.incoming(payment, 100_000));
     world.agree(payer, payments).unwrap();
     for feerate in [125_000, 253, 125_000] {
         world.agree(payer, |terms| terms.feerate(feerate)).unwrap();
-        assert_eq!(world.status().spent_today_sat, 12 * 87_875 - 1_000_000);
+        assert_eq!(world.status().spent_today_sat, 0);
     }
-}
-
-/// The peer's second-level transactions would burn the HTLCs before a penalty takes them.
-#[test]
-fn he_keeps_a_revoked_commitment_whose_htlcs_are_all_fee() {
-    let mut world = World::new(Some(1_000));
-    let payer = world.open(false, false, 0, 3_000_000);
-    let parts = |terms: Terms| (0..10).fold(terms, |terms, _| terms.incoming(1, 176_500));
-    world.update(payer, THEIRS, |terms| parts(terms).feerate(250_000)).unwrap();
-    world.update(payer, THEIRS, |terms| (0..10).fold(terms, |terms, _| terms.fails(1)).feerate(253)).unwrap();
-    stopped_by("penalty", world.agree(payer, |terms| terms.incoming(2, 2_300_000)));
-    world.agree(payer, |terms| terms.incoming(2, 2_200_000)).unwrap();
 }
 
 #[test]

@@ -45,6 +45,16 @@ pub type Client = SignerClient<Connection>;
 /// The signer's seed. The thief does not know it, but the tests need the points and scripts that it would return.
 pub const SEED: [u8; 32] = [1; 32];
 
+/// Returns rules whose bound and places are out of a test's reach, so that another rule has to stop the thief.
+pub fn roomy_rules() -> RulesConfig {
+    RulesConfig {
+        max_daily_loss_sat: Some(1000 * 100_000_000),
+        daily_repayments_sat: Some(1000 * 100_000_000),
+        channel_places: 10_000,
+        ..RulesConfig::default()
+    }
+}
+
 /// The height of the chain at first.
 pub const HEIGHT: u32 = 1000;
 /// When outgoing HTLCs expire, and when incoming ones do, as an honest node would have it.
@@ -68,20 +78,20 @@ pub struct Thief {
 impl Thief {
     /// `allowance_sat` is the daily allowance.
     pub fn new(allowance_sat: u64) -> Self {
-        Self::over(vec![Arc::new(EmbeddedStore::in_memory().unwrap())], allowance_sat, None)
+        Self::over(vec![Arc::new(EmbeddedStore::in_memory().unwrap())], allowance_sat, &roomy_rules())
     }
 
     /// Two signers share one guard.
     pub fn with_two_signers(allowance_sat: u64) -> Self {
-        Self::with_two_signers_within(allowance_sat, None)
+        Self::with_two_signers_within(allowance_sat, &roomy_rules())
     }
 
-    pub fn with_two_signers_within(allowance_sat: u64, bound_sat: Option<u64>) -> Self {
+    pub fn with_two_signers_within(allowance_sat: u64, rules: &RulesConfig) -> Self {
         let shared = Shared::new();
-        Self::over(vec![shared.reliable(), shared.reliable()], allowance_sat, bound_sat)
+        Self::over(vec![shared.reliable(), shared.reliable()], allowance_sat, rules)
     }
 
-    fn over(stores: Vec<Arc<dyn GuardStore>>, allowance_sat: u64, max_daily_loss_sat: Option<u64>) -> Self {
+    fn over(stores: Vec<Arc<dyn GuardStore>>, allowance_sat: u64, rules: &RulesConfig) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let ca = folder.path().join("ca");
         pki::init(&ca, "test").unwrap();
@@ -93,8 +103,7 @@ impl Thief {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (mut signers, mut operators) = (vec![], vec![]);
         for store in stores {
-            let endpoint =
-                start(&runtime, core_with(store, RulesConfig { max_daily_loss_sat, ..Default::default() }), &signer);
+            let endpoint = start(&runtime, core_with(store, rules.clone()), &signer);
             let connect = |credentials: &Credentials| {
                 let connected = tls::connect(&endpoint, credentials, Role::Signer, Duration::from_secs(10));
                 SignerClient::new(runtime.block_on(connected).unwrap())

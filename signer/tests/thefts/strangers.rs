@@ -14,7 +14,7 @@ use holdfast_proto::{
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
-    bound::{BOUND, BTC, as_installed, as_upgraded, may_forward, often, replica, set_bound, used_sat},
+    bound::{BOUND, BTC, as_installed, may_forward, often, replica, set_bound, used_sat, with_many_places},
     quorum::Treasury,
     script::{hash_of, stopped_by},
     world::{OURS, THEIRS, World},
@@ -42,7 +42,7 @@ fn limit(world: &World, name: &str) -> (u64, u64) {
 #[test]
 fn p9_channels_in_which_we_own_nothing_take_no_room() {
     for anchors in [true, false] {
-        let mut world = as_upgraded();
+        let mut world = with_many_places();
         let of = world.channel(BTC, BTC);
         for _ in 0..7 {
             let strangers = world.open(false, anchors, 0, BOUND / 7);
@@ -79,7 +79,7 @@ fn p9_held_forwards_stop_at_their_share_and_leave_room_for_a_hundred_payments() 
 #[test]
 fn p9_withdrawals_that_their_payees_hold_take_no_room_even_when_their_channels_close() {
     for side in [OURS, THEIRS] {
-        let mut world = as_upgraded();
+        let mut world = with_many_places();
         let (payer, payee) = (world.channel(0, BTC), world.channel(2 * BTC, 0));
         for (payment, sat) in [(1, 5_000_000), (2, 1_200_000)] {
             world.agree(payer, |terms| terms.incoming(payment, sat)).unwrap();
@@ -205,7 +205,7 @@ fn the_status_and_the_metrics_have_the_use_of_an_operators_cap() {
 /// 10 BTC in a hundred channels, half of them ours, whose commitments pay the most that the node allows itself.
 #[test]
 fn a_hundred_channels_leave_room_for_payments_and_receipts() {
-    let mut world = as_upgraded();
+    let mut world = with_many_places();
     let channels: Vec<_> = [(true, 0), (false, BTC / 10)]
         .repeat(50)
         .into_iter()

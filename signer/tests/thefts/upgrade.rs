@@ -5,9 +5,13 @@
 
 use std::sync::Arc;
 
-use holdfast_signer::guard::{Commit, EmbeddedStore, GuardStore, Name};
+use holdfast_signer::{
+    guard::{Commit, EmbeddedStore, GuardStore, Name},
+    rules::RulesConfig,
+};
 
 use super::{
+    bound::{BTC, may_forward},
     places::closing_cost_sat,
     script::{HEIGHT, IN, stopped_by},
     world::{OURS, Spender, THEIRS, World},
@@ -64,10 +68,38 @@ fn payments_closes_and_alarms_continue_after_an_upgrade() {
 fn open_channels_need_no_place_after_an_upgrade_and_count_in_the_closing_cost() {
     let (mut world, [payer, ..]) = history();
     world.rules.max_daily_loss_sat = Some(25_000_000);
-    world.rules.channel_places = Some(0);
+    world.rules.channel_places = 0;
     world.while_stopped(|world| world.store = earlier_guard());
     world.agree(payer, |terms| terms.incoming(3, SAT)).unwrap();
     assert!(closing_cost_sat(&world) >= 4 * 1_000_000, "deposits can fill each of the four channels");
+}
+
+/// A node with 10 BTC and no bound had an allowance of 0.5 BTC, and no budget for forwards.
+#[test]
+fn payments_in_flight_end_although_the_default_bound_has_no_room_for_them() {
+    let mut world = World::new(None);
+    let (payer, payee) = (world.channel(0, 10 * BTC), world.channel(10 * BTC, 0));
+    for payment in 1..=3 {
+        world.agree(payer, |terms| terms.incoming(payment, BTC)).unwrap();
+        assert!(may_forward(&world, [payer, payee], payment, BTC));
+    }
+    world.agree(payee, |terms| terms.outgoing(1, BTC).outgoing(2, BTC)).unwrap();
+    [4, 5].into_iter().for_each(|payment| world.approve(payment, BTC / 5, None).unwrap());
+    world.agree(payee, |terms| terms.outgoing(4, BTC / 5)).unwrap();
+
+    world.rules = RulesConfig::default();
+    world.restart();
+    assert_eq!(world.status().daily_allowance_sat, 1_250_000);
+    // The next leader asks again for those that have no HTLC yet, and retries one that has failed.
+    assert!(may_forward(&world, [payer, payee], 3, BTC));
+    world.approve(5, BTC / 5, None).unwrap();
+    world.agree(payee, |terms| terms.fails(4)).unwrap();
+    world.agree(payee, |terms| terms.outgoing(3, BTC).outgoing(4, BTC / 5).outgoing(5, BTC / 5)).unwrap();
+    world.agree(payee, |terms| terms.claimed(1).fails(2).claimed(3).claimed(4).claimed(5)).unwrap();
+    world.agree(payer, |terms| terms.claimed(1).fails(2).claimed(3)).unwrap();
+    stopped_by("payment-covered", world.approve(6, 1_000, None));
+    world.move_clock(24);
+    world.approve(6, 1_000, None).unwrap();
 }
 
 /// The channels of the peer that pays, and of the one that is paid.

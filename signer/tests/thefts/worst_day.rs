@@ -7,7 +7,7 @@ use bitcoin::OutPoint;
 use holdfast_signer::{guard::EmbeddedStore, rules::RulesConfig};
 
 use super::{
-    bound::{BOUND, BTC, as_upgraded, often},
+    bound::{BOUND, BTC, as_installed, often},
     places::{closing_cost_sat, ordered, peers, with_places},
     script::{core_with, stopped_by},
     world::{Claims, Live, THEIRS, World},
@@ -80,25 +80,20 @@ fn he_burns_deposits_in_new_channels_by_breaches_with_many_htlcs() {
 }
 
 #[test]
-fn without_places_the_worst_day_adds_up_the_bound_our_money_in_channels_and_the_caps() {
-    let mut world = as_upgraded();
-    assert_eq!(worst_day_sat(&world), BOUND);
+fn the_worst_day_adds_up_the_bound_the_closing_cost_and_the_caps() {
+    let mut world = as_installed();
+    let empty_sat = BOUND + closing_cost_sat(&world);
+    assert_eq!(worst_day_sat(&world), empty_sat);
     let paying = world.channel(2 * BTC, BTC);
-    world.channel(BTC, 0);
     let invented = world.register(world.next_channel(false, true, 50 * BTC, 0)).unwrap();
     world.agree(invented, |terms| terms).unwrap();
-    assert_eq!(worst_day_sat(&world), BOUND + 3 * BTC);
+    assert_eq!(worst_day_sat(&world), empty_sat, "all places count from the start");
 
     world.daily_orders_sat = Some(5 * BTC);
     world.restart();
     world.order_payment(1, BTC / 2).unwrap();
     world.agree(paying, |terms| terms.outgoing(1, BTC / 2)).unwrap();
-    assert_eq!(worst_day_sat(&world), BOUND + 3 * BTC + 5 * BTC);
-
-    // Only the HTLC of a closed channel is still at stake.
-    world.publish(paying, THEIRS, 1).unwrap();
-    world.ignore_alarms(6);
-    assert_eq!(worst_day_sat(&world), BOUND + BTC + BTC / 2 + 5 * BTC);
+    assert_eq!(worst_day_sat(&world), empty_sat + 5 * BTC);
 }
 
 #[test]

@@ -164,7 +164,6 @@ fn no_image_is_built_in_which_one_person_is_enough() {
         (value_of("approval_keys.ben"), value_of("approval_keys.ann"), "shares a key"),
         (value_of("holders.ben"), value_of("holders.ann"), "shares a key"),
         (value_of("holders.ben"), "\"age1typo\"", "holders.ben"),
-        ("rules.max_daily_loss_sat = 25000000", "", "needs a bound"),
         (&good[good.find("[sealed]").unwrap()..], "", "no table [sealed]"),
     ] {
         refused(check(&good.replace(old, new)), 78, why);

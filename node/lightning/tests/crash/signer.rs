@@ -245,12 +245,38 @@ struct InProcess {
     heard: Arc<Heard>,
 }
 
+impl InProcess {
+    /// Nodes still have channels without anchors that version 0.8 has accepted. A run needs to open such channels, so the
+    /// leader hears of no limit on them, and the signer takes each for an old one.
+    fn keep_older_channels(&self, registered: Option<[u8; 32]>, answer: &mut dyn Any) {
+        if let Some(keys_id) = registered {
+            self.core.assume_older_than_places(keys_id).unwrap();
+        }
+        if let Some(v1::GetNodeInfoResponse { loss: Some(loss), .. }) = answer.downcast_mut() {
+            loss.channel_room_sat = None;
+        }
+    }
+}
+
+/// Returns the keys id, if the request registers a channel without anchors.
+fn registered_without_anchors(request: &dyn Any) -> Option<[u8; 32]> {
+    let v1::RegisterFundingRequest { channel, parameters, .. } = request.downcast_ref()?;
+    if parameters.as_ref()?.channel_type() == v1::ChannelType::AnchorsZeroFeeHtlc {
+        return None;
+    }
+    channel.as_ref()?.channel_keys_id[..].try_into().ok()
+}
+
 macro_rules! in_process {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
         impl Transport for InProcess {
             $(fn $call(&self, request: v1::$request) -> Result<v1::$response, Error> {
                 self.heard.asked(&request);
-                let answer = self.core.$call(&self.caller, request);
+                let without_anchors = registered_without_anchors(&request);
+                let mut answer = self.core.$call(&self.caller, request);
+                if let Ok(answer) = &mut answer {
+                    self.keep_older_channels(without_anchors, answer);
+                }
                 self.heard.answered(stringify!($call), &answer);
                 answer
             })*

@@ -400,7 +400,7 @@ impl World {
     }
 }
 
-/// The bound that `holdfast init` writes. Places would leave out the runs without anchors.
+/// The default rules, with places for all the channels that a run may open.
 pub fn rules() -> RulesConfig {
-    RulesConfig { max_daily_loss_sat: Some(25_000_000), ..RulesConfig::default() }
+    RulesConfig { channel_places: 1000, ..RulesConfig::default() }
 }

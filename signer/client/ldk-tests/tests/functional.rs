@@ -6,6 +6,7 @@
 //!   commitments it has signed, and which secrets it has revealed ([`World`]).
 //! - There are no orders, so this acts as the operator, who allows the payments that begin at the node ([`Books`]).
 //! - There is no chain that the signer could check, so each channel counts as confirmed.
+//! - Most tests use channels without anchors, so each channel counts as older than the limit on places.
 //!
 //! Some tests sign old states on purpose, to broadcast them later. The signer's keys do that without the signer
 //! ([`Unguarded`]).
@@ -174,7 +175,13 @@ impl TestSignerFactory for Factory {
 fn core(seed: [u8; 32]) -> SignerCore {
     let custody = Arc::new(SeedOnly::new("file", &seed.into()).unwrap());
     let any = Blocks { min: 0, max: u16::MAX };
-    let rules = RulesConfig { holder_contest_delay: any, counterparty_contest_delay: any, ..Default::default() };
+    let rules = RulesConfig {
+        holder_contest_delay: any,
+        counterparty_contest_delay: any,
+        // The allowance takes the place of orders, and must fit into the bound.
+        max_daily_loss_sat: Some(100 * 100_000_000),
+        ..Default::default()
+    };
     let guard = Arc::new(EmbeddedStore::in_memory().unwrap());
     let core = SignerCore::new(custody, Network::Testnet, guard, rules).unwrap();
     core.announce_term(&replica(), v1::AnnounceTermRequest { term: 1 }).unwrap();
@@ -281,7 +288,9 @@ impl Guarded {
     fn register(&self, request: v1::RegisterFundingRequest) -> Result<v1::RegisterFundingResponse, Error> {
         let (channel, parameters) = (request.channel.clone().unwrap(), request.parameters.clone().unwrap());
         let answer = self.core.register_funding(&self.caller, request)?;
-        self.core.assume_confirmed(parse::array("channel_keys_id", &channel.channel_keys_id)?)?;
+        let keys_id = parse::array("channel_keys_id", &channel.channel_keys_id)?;
+        self.core.assume_confirmed(keys_id)?;
+        self.core.assume_older_than_places(keys_id)?;
         // A test with several scenarios builds its nodes again, from the same seeds.
         let node_id = self.core.status().node_id;
         WORLD.with_borrow_mut(|world| {
@@ -495,11 +504,6 @@ macro_rules! answer {
     ($self:ident, sign_closing, $request:ident) => {{
         let (keys, parameters, _) = $self.channel(&$request.channel)?;
         answered(keys.sign_closing(&parameters, &holdfast_proto::lightning::closing_to_ldk(&$request, &parameters)?)?)
-    }};
-    ($self:ident, sign_splice_input, $request:ident) => {{
-        let (keys, parameters, _) = $self.channel(&$request.channel)?;
-        let transaction = transaction(&$request.transaction);
-        answered(keys.sign_splice_input(&parameters, &transaction, $request.input_index as usize)?)
     }};
     ($self:ident, sign_channel_announcement, $request:ident) => {{
         // The signer must know the channel, so register it now. Nothing else uses this signer's guard.

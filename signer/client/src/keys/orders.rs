@@ -30,10 +30,11 @@ impl RemoteKeys {
         self.send_releases(payments, true)
     }
 
-    fn send_releases(&self, mut payments: &[Ended], no_parts_left: bool) -> Result<(), Error> {
+    fn send_releases(&self, payments: &[Ended], no_parts_left: bool) -> Result<(), Error> {
         // Until the signer knows that their HTLCs are gone, they could still cost us something.
         self.0.steps.tell_all();
-        while let Some(some @ [(first, _), more @ ..]) = payments.chunks(RELEASED_AT_ONCE).next() {
+        for some in payments.chunks(RELEASED_AT_ONCE) {
+            let [(first, _), more @ ..] = some else { continue };
             let request = v1::ReleaseRequest {
                 term: self.0.session.term,
                 payment_hash: first.to_vec(),
@@ -41,13 +42,12 @@ impl RemoteKeys {
                 no_parts_left,
                 preimages: some.iter().filter_map(|(_, preimage)| preimage.map(Vec::from)).collect(),
             };
-            let answer = self.attempt("release", |signer| signer.release(request.clone()))?;
-            payments = &payments[if answer.released_more { some.len() } else { 1 }..];
+            self.attempt("release", |signer| signer.release(request.clone()))?;
         }
         Ok(())
     }
 
-    /// Returns what has become of the orders for these hashes. Blocks. Signers of 0.5 know none.
+    /// Returns what has become of the orders for these hashes. Blocks.
     pub fn outcomes_of_hashes(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<v1::OrderOutcome>, Error> {
         let mut outcomes = vec![];
         for some in payment_hashes.chunks(ASKED_AT_ONCE) {
@@ -90,15 +90,6 @@ impl RemoteKeys {
     }
 
     fn outcomes(&self, request: v1::GetOrderOutcomesRequest) -> Result<v1::GetOrderOutcomesResponse, Error> {
-        // A signer that lacks the call would count as unavailable.
-        if !self.current_info()?.tells_outcomes {
-            return Ok(v1::GetOrderOutcomesResponse {
-                of_hashes: vec![v1::OrderOutcome::default(); request.payment_hashes.len()],
-                of_orders: vec![v1::OrderOutcome::default(); request.orders.len()],
-                lacks_pages: true,
-                ..Default::default()
-            });
-        }
         // The revocation that ends a payment may still wait here.
         self.0.steps.tell_all();
         let request = v1::GetOrderOutcomesRequest { term: self.0.session.term, ..request };

@@ -18,7 +18,7 @@ impl RemoteKeys {
     /// Shows the signer what a peer calls the secret of our commitment `number`. If the guard has never released that, it is
     /// an old copy, and the signer holds the node. Returns `None` for a false secret. Blocks until the signer answers.
     pub fn show_secret(&self, channel_keys_id: [u8; 32], number: u64, secret: &[u8; 32]) -> Option<v1::OldCopies> {
-        // Signers before 0.7 would not say that it is false.
+        // Any peer can send a false one, which must cost the signer nothing.
         let secp = Secp256k1::new();
         let shown = SecretKey::from_slice(secret).ok()?.public_key(&secp);
         let index = CommitmentNumber::new("number", number).ok()?.to_ldk();

@@ -28,7 +28,7 @@ impl RemoteKeys {
         Ok(state)
     }
 
-    /// Like [`Self::expected_state`] for each channel, in few calls. An earlier signer answers for one channel a call.
+    /// Like [`Self::expected_state`] for each channel, in few calls.
     pub fn expected_states(&self, keys_ids: &[[u8; 32]]) -> Result<Vec<v1::GetChannelStateResponse>, Error> {
         const MORE: usize = 255;
         let mut states = Vec::with_capacity(keys_ids.len());

@@ -76,9 +76,8 @@ impl Steps {
             let is_behind = turn.is_signer_behind();
             Ok((turn.send(signer, request.clone())?.obstacles, is_behind))
         });
-        let Ok((mut obstacles, is_behind)) = answer else { return vec![Cover::Unknown; forwards.len()] };
-        // A signer of an earlier version gives no verdicts. It judges only the commitment.
-        obstacles.resize(forwards.len(), String::new());
+        let answer = answer.ok().filter(|(obstacles, _)| obstacles.len() == forwards.len());
+        let Some((obstacles, is_behind)) = answer else { return vec![Cover::Unknown; forwards.len()] };
         let cover = |obstacle: String| match (obstacle.is_empty(), is_behind) {
             (true, _) => Cover::Covered,
             (false, true) => Cover::Unknown,

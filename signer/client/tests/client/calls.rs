@@ -32,7 +32,7 @@ use lightning::{
         features::{ChannelFeatures, ChannelTypeFeatures, NodeFeatures},
         payment::PaymentSecret,
     },
-    util::{message_signing, ser::Writeable},
+    util::ser::Writeable,
 };
 use lightning_invoice::{Bolt11Invoice, Currency, InvoiceBuilder};
 
@@ -178,8 +178,7 @@ fn the_nodes_own_calls_are_ldks() {
         assert_eq!(ecdh(&keys), ecdh(&local));
     }
 
-    let message = keys.sign_message(b"a message").unwrap();
-    assert!(message_signing::verify(b"a message", &message, &keys.node_id()));
+    assert_eq!(keys.sign_message(b"a message"), Err(()), "LDK's call has no room for an order");
 
     let invoice = InvoiceBuilder::new(Currency::Regtest)
         .description("coffee".into())

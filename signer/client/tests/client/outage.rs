@@ -16,9 +16,7 @@ use holdfast_proto::identity::Role;
 use holdfast_signer_client::{Destinations, Error, Grpc, RemoteKeys, Transport, announce_term, v1};
 use lightning::{
     ln::msgs::{UnsignedChannelUpdate, UnsignedGossipMessage},
-    offers::offer::OfferBuilder,
     sign::{ChannelSigner, NodeSigner, Recipient, SignerProvider},
-    util::ser::Writeable,
 };
 
 use super::signer::{InProcess, Server, TERM, keys, options};
@@ -285,23 +283,4 @@ fn wrong_certificates_are_an_outage_and_no_refusal() {
     let strangers = other.credentials(Role::Replica);
     let error = RemoteKeys::connect(config, strangers, TERM, Destinations::Signer).err().unwrap();
     assert!(matches!(&error, Error::Unavailable { what, .. } if what.contains("another authority")), "{error}");
-}
-
-#[test]
-fn only_an_older_signer_is_asked_again_to_give_up_an_order() {
-    use v1::{approve_request::What, give_up::Payee};
-    let signer = InProcess::new();
-    let keys = keys(&signer);
-    let offer = OfferBuilder::new(point(7)).build().unwrap().encode();
-    for (payee, older_form) in [
-        (Payee::PaymentHash(vec![1; 32]), What::Payment(v1::Payment { payment_hash: vec![1; 32], amount_msat: 0 })),
-        (Payee::Offer(offer.clone()), What::Offer(v1::OfferPayment { offer, ..Default::default() })),
-    ] {
-        let give_up = What::GiveUp(v1::GiveUp { payee: Some(payee) });
-        for (is_earlier, asked) in [(false, vec![give_up.clone()]), (true, vec![give_up.clone(), older_form])] {
-            signer.is_earlier.store(is_earlier, std::sync::atomic::Ordering::SeqCst);
-            keys.approve(None, Some(give_up.clone()), vec![]).unwrap();
-            assert_eq!(signer.approvals(), asked);
-        }
-    }
 }

@@ -10,7 +10,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use bitcoin::Network;
+use bitcoin::{
+    Network,
+    hashes::{Hash, sha256},
+};
 use holdfast_postgres::server::reserve_address;
 use holdfast_proto::{
     identity::{Identity, Role},
@@ -34,9 +37,18 @@ pub const TERM: u64 = 3;
 /// A signer whose operator allows more than these tests pay.
 pub fn core(guard: impl GuardStore + 'static) -> Arc<SignerCore> {
     let custody = Arc::new(SeedOnly::new("file", &SEED.into()).unwrap());
-    let core = SignerCore::new(custody, Network::Regtest, Arc::new(guard), RulesConfig::default());
+    let core = SignerCore::new(
+        custody,
+        Network::Regtest,
+        Arc::new(guard),
+        RulesConfig { channel_places: 1000, ..Default::default() },
+    );
     let core = Arc::new(core.unwrap());
     allow(&core, 21_000_000 * 100_000_000);
+    // Some tests open a channel without anchors, which needs a pass for its capacity.
+    let amount_sat = 1_000_000_u64;
+    let id = sha256::Hash::hash(&[&b"channel\0"[..], &amount_sat.to_be_bytes()].concat()).to_byte_array().to_vec();
+    core.allow(&operator(), v1::AllowRequest { id, amount_sat }).unwrap();
     core
 }
 
@@ -55,11 +67,8 @@ pub struct InProcess {
     pub core: Arc<SignerCore>,
     caller: Identity,
     pub faults: Mutex<VecDeque<Error>>,
-    /// Ignores `more_keys_ids`, `more_hashes` and `give_up`, as earlier releases do.
-    pub is_earlier: std::sync::atomic::AtomicBool,
     calls: Mutex<Vec<&'static str>>,
     advances: Mutex<Vec<v1::AdvanceRequest>>,
-    approvals: Mutex<Vec<v1::approve_request::What>>,
 }
 
 impl InProcess {
@@ -68,10 +77,8 @@ impl InProcess {
             core: core(EmbeddedStore::in_memory().unwrap()),
             caller: Identity::new("test", Role::Replica, "a").unwrap(),
             faults: Mutex::default(),
-            is_earlier: false.into(),
             calls: Mutex::default(),
             advances: Mutex::default(),
-            approvals: Mutex::default(),
         })
     }
 
@@ -83,11 +90,6 @@ impl InProcess {
     /// Returns the `Advance` requests since the last time.
     pub fn advances(&self) -> Vec<v1::AdvanceRequest> {
         std::mem::take(&mut *self.advances.lock().unwrap())
-    }
-
-    /// Returns the subjects of the `Approve` requests since the last time.
-    pub fn approvals(&self) -> Vec<v1::approve_request::What> {
-        std::mem::take(&mut *self.approvals.lock().unwrap())
     }
 
     pub fn order(&self, faults: impl IntoIterator<Item = Error>) {
@@ -104,23 +106,7 @@ impl InProcess {
         allow(&self.core, sat);
     }
 
-    fn before(&self, call: &'static str, request: &mut dyn Any) -> Result<(), Error> {
-        if let Some(request) = request.downcast_mut::<v1::GetChannelStateRequest>()
-            && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
-        {
-            request.more_keys_ids.clear();
-        }
-        if let Some(request) = request.downcast_mut::<v1::ReleaseRequest>()
-            && self.is_earlier.load(std::sync::atomic::Ordering::SeqCst)
-        {
-            request.more_hashes.clear();
-        }
-        if let Some(request) = request.downcast_mut::<v1::ApproveRequest>() {
-            self.approvals.lock().unwrap().extend(request.what.clone());
-            if self.is_earlier.load(std::sync::atomic::Ordering::SeqCst) {
-                request.what.take_if(|what| matches!(what, v1::approve_request::What::GiveUp(_)));
-            }
-        }
+    fn before(&self, call: &'static str, request: &dyn Any) -> Result<(), Error> {
         self.calls.lock().unwrap().push(call);
         self.advances.lock().unwrap().extend(request.downcast_ref::<v1::AdvanceRequest>().cloned());
         self.faults.lock().unwrap().pop_front().map_or(Ok(()), Err)
@@ -130,8 +116,8 @@ impl InProcess {
 macro_rules! in_process {
     ($($call:ident($request:ident) -> $response:ident;)*) => {
         impl Transport for InProcess {
-            $(fn $call(&self, mut request: v1::$request) -> Result<v1::$response, Error> {
-                self.before(stringify!($call), &mut request)?;
+            $(fn $call(&self, request: v1::$request) -> Result<v1::$response, Error> {
+                self.before(stringify!($call), &request)?;
                 self.core.$call(&self.caller, request)
             })*
         }

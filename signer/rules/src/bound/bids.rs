@@ -45,9 +45,7 @@ impl Fee {
     /// Returns how much of `budget` the fee takes, or `None` if it must not be paid.
     pub fn check(&self, rules: &RulesConfig, budget: Amount) -> Option<Amount> {
         let usual = |weight| fee(usual_rate(rules, self.estimate), weight);
-        let after_sweep = |value: Amount| {
-            Bound::of(rules).map_or(value, |bound| Amount::from_sat(bound.after_sweep_sat(value.to_sat())))
-        };
+        let after_sweep = |value: Amount| Amount::from_sat(Bound::of(rules).after_sweep_sat(value.to_sat()));
         let free = match &self.spend {
             Spend::Sweep { inputs, height } => {
                 let own_part = |input: &Input| match input.is_last_chance(*height) {
@@ -114,7 +112,7 @@ impl Reservation {
     pub fn new(books: &mut dyn Books, rules: &RulesConfig, fee: &Fee, output: OutPoint) -> Option<Self> {
         let used_msat = noted_msat(books, &Tally::extra_fees());
         let charged_msat = noted_msat(books, &Tally::extra_fee(&output));
-        let left_msat = budget_msat(books, Bound::of(rules)?).saturating_sub(used_msat).saturating_add(charged_msat);
+        let left_msat = budget_msat(books, Bound::of(rules)).saturating_sub(used_msat).saturating_add(charged_msat);
         let excess_msat = fee.check(rules, Amount::from_sat(left_msat / 1000))?.to_sat() * 1000;
         let reserved_msat = excess_msat.saturating_sub(charged_msat);
         // A bid that bitcoind refuses must not postpone the renewal.

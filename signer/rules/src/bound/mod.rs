@@ -24,8 +24,8 @@ use crate::{
 #[derive(Clone, Copy, Debug)]
 pub struct Bound {
     pub sat: u64,
-    pub(crate) daily_repayments_sat: Option<u64>,
-    pub(crate) channel_places: Option<u64>,
+    pub(crate) daily_repayments_sat: u64,
+    pub(crate) channel_places: u64,
     pub(crate) max_commitment_fee_sat: u64,
     /// The bound holds while these fees are enough.
     pub(crate) prices: Prices,
@@ -35,16 +35,16 @@ pub struct Bound {
 }
 
 impl Bound {
-    pub fn of(rules: &RulesConfig) -> Option<Self> {
-        Some(Self {
-            sat: rules.max_daily_loss_sat?,
-            daily_repayments_sat: rules.daily_repayments_sat,
+    pub fn of(rules: &RulesConfig) -> Self {
+        Self {
+            sat: rules.bound_sat(),
+            daily_repayments_sat: rules.repayments_sat(),
             channel_places: rules.channel_places,
             max_commitment_fee_sat: rules.max_commitment_fee_sat,
             prices: Prices::at(rules.defended_fee_rate_sat_per_vb),
             records_mb: rules.max_records_mb.into(),
             daily_fees_sat: [rules.onchain_daily_fee_sat, rules.onchain_daily_deadline_fee_sat],
-        })
+        }
     }
 
     pub fn budgets(self) -> Budgets {
@@ -54,8 +54,5 @@ impl Bound {
 
 /// Counts the capacity of a new channel that nobody has ordered as frozen for the day.
 pub fn freeze(books: &mut dyn Books, unordered_msat: u64) -> Result<(), Refusal> {
-    if books.bound().is_none() {
-        return Ok(());
-    }
     purses::spend(books, Limit::Total, unordered_msat).or_else(|full| sizes::refuse(books, full))
 }

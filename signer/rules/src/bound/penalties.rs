@@ -1,4 +1,4 @@
-//! `penalty-deferred`: with a bound, the watchtower punishes first.
+//! `penalty-deferred`: the watchtower punishes first.
 //!
 //! Until its delay ends, only we can spend a revoked balance. A penalty that a replica has built would be a rival for it:
 //! the thief could pin it, or void it before each block, until the peer takes everything.
@@ -39,7 +39,7 @@ pub fn check(
     value: Amount,
 ) -> Result<(), Refusal> {
     let channel = books.channel(keys_id);
-    let is_watched = books.bound().is_some() && (has_watchtower || watchtower().get(books).is_some());
+    let is_watched = has_watchtower || watchtower().get(books).is_some();
     // The records do not tell the age of these.
     let is_unknown = books.check_sound().is_err() || channel.lost || value.to_sat() < WORTH_CLAIMING;
     let delay = channel.fundings.first().map_or(0, |funding| funding.decoded().holder_selected_contest_delay);

@@ -56,12 +56,12 @@ pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(),
 
 /// The same if so many other notes come into its record first.
 pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others: u64) -> Result<(), Refusal> {
-    let (Some(bound), purpose) = (books.bound(), of.key()) else { return Ok(()) };
+    let purpose = of.key();
     let notes = books.orders(purpose.bucket());
     if notes.is_some_and(|notes| notes.0.contains_key(&purpose)) {
         return Ok(());
     }
-    let most = most_notes(bound, need).saturating_sub(others + count_catalog(books, purpose.bucket(), need));
+    let most = most_notes(books.bound(), need).saturating_sub(others + count_catalog(books, purpose.bucket(), need));
     if (notes.map_or(0, |notes| notes.0.len()) as u64) < most {
         return Ok(());
     }
@@ -70,8 +70,10 @@ pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others:
 
 /// Limits the grants of the allowance. All others need an order or an HTLC, which have their own limits.
 pub fn check_grant(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
-    let (Some(bound), None) = (books.bound(), purses::grant(books, hash)) else { return Ok(()) };
-    check(books.grants(hash.0[0]).map_or(0, Grants::count) as u64 + 1, bound.records_mb, "payments in flight")
+    if purses::grant(books, hash).is_some() {
+        return Ok(());
+    }
+    check(books.grants(hash.0[0]).map_or(0, Grants::count) as u64 + 1, books.bound().records_mb, "payments in flight")
 }
 
 fn count_notes(books: &dyn Books, bucket: u16, need: Need) -> u64 {
@@ -113,7 +115,7 @@ fn most_notes(bound: Bound, need: Need) -> u64 {
 
 /// Returns how many notes are worth a move to the archive. With a small quota, a record would be full before it had `usual`.
 pub(crate) fn least_moved(books: &dyn Books, usual: usize) -> usize {
-    books.bound().map_or(usual, |bound| (most_notes(bound, Need::Unpaid) / 4).clamp(1, usual as u64) as usize)
+    (most_notes(books.bound(), Need::Unpaid) / 4).clamp(1, usual as u64) as usize
 }
 
 fn most_channel_bytes(bound: Bound, percent: u64) -> u64 {
@@ -124,14 +126,14 @@ fn most_daily_growth(bound: Bound) -> u64 {
     bound.records_mb * 1_000_000
 }
 
-/// Without a bound, nothing limits the records.
+/// Whether the archive may grow further today.
 pub fn has_archive_room(books: &dyn Books) -> bool {
-    books.bound().is_none_or(|bound| archive::growth(books) < most_daily_growth(bound))
+    archive::growth(books) < most_daily_growth(books.bound())
 }
 
 /// How full the fullest share is. Refusals begin at 100.
 pub fn used_percent(books: &dyn Books) -> u64 {
-    let Some(bound) = books.bound() else { return 0 };
+    let bound = books.bound();
     // Counting all notes would hold the guard too long. Honest ones spread evenly, so a sample and the longest record do.
     let longest = (0..Purpose::BUCKETS).max_by_key(|bucket| books.orders(*bucket).map_or(0, |orders| orders.0.len()));
     let first = (books.now_ms() % u64::from(SAMPLE)) as u16;
@@ -180,8 +182,7 @@ pub fn check_ordered_payment(books: &dyn Books) -> Result<(), Refusal> {
 }
 
 fn check_channels(books: &dyn Books, more: u64, percent: u64) -> Result<(), Refusal> {
-    let Some(bound) = books.bound() else { return Ok(()) };
-    check(books.channel_bytes() + more, most_channel_bytes(bound, percent), "channels and their HTLCs")
+    check(books.channel_bytes() + more, most_channel_bytes(books.bound(), percent), "channels and their HTLCs")
 }
 
 fn check(needed: u64, most: u64, what: &str) -> Result<(), Refusal> {

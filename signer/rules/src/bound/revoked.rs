@@ -28,7 +28,7 @@ const EMPTIED: usize = 1000;
 /// Keeps the HTLCs that leave the peer's commitments with this change.
 pub fn keep(books: &mut dyn Books, keys_id: &[u8; 32], next: &ChannelState) {
     let before = books.channel(keys_id);
-    let is_new = |number: &u64| books.bound().is_some() && before.counterparty.revoked != Some(*number);
+    let is_new = |number: &u64| before.counterparty.revoked != Some(*number);
     let Some(number) = next.counterparty.revoked.filter(is_new) else { return };
     let [mut gone, staying] =
         [number, number + 1].map(|number| before.ledger.pending(Place::Commitment(Side::Counterparty, number)));

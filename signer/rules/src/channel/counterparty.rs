@@ -18,7 +18,6 @@ pub(super) fn sign(
     point: Point,
     commitment: Commitment,
     money: &Money,
-    penalty_msat: Option<u64>,
 ) -> Result<Verdict, Refusal> {
     let funding = registered(state, outpoint)?;
     let side = &state.counterparty;
@@ -51,7 +50,6 @@ pub(super) fn sign(
         if let Some(funding) = state.funding_mut(outpoint) {
             funding.counterparty.insert(number, commitment);
         }
-        state.penalty_msat = state.penalty_msat.into_iter().chain(penalty_msat).min();
         record(state, Place::Commitment(Side::Counterparty, number), money);
     })
 }

@@ -1,4 +1,4 @@
-//! The rules for a channel's parameters and its splices: `channel-id-reuse`, `channel-type`, `contest-delay`,
+//! The rules for a channel's parameters: `channel-id-reuse`, `channel-type`, `contest-delay`,
 //! `funding-script`.
 
 use std::collections::BTreeMap;
@@ -7,10 +7,10 @@ use holdfast_proto::signer::v1;
 use prost::Message;
 
 use super::{
-    close, holder,
+    holder,
     state::{ChannelState, Funding, FundingOutpoint, Parameters},
     step::{Countersigned, Delays},
-    verdict::{Verdict, registered},
+    verdict::Verdict,
 };
 use crate::{Blocks, Refusal, Rule, RulesConfig};
 
@@ -67,18 +67,8 @@ pub(super) fn register(
     // The limits apply to new outputs only: the signer must still be able to close a channel that was opened under
     // wider limits, and to punish its peer.
     check_limits(limits, parameters, delays)?;
-    match (state.fundings.first(), parameters.parent) {
-        (None, None) => {}
-        (None, Some(_)) => return Rule::ChannelIdReuse.refuse("a splice of a channel that is not registered"),
-        (Some(_), None) => return Rule::ChannelIdReuse.refuse("the channel is registered with another funding output"),
-        (Some(first), Some(parent)) => {
-            if first.parameters.lasting != parameters.lasting {
-                return Rule::ChannelIdReuse.refuse("the splice changes more than the funding output");
-            }
-            if !state.fundings.iter().any(|funding| funding.outpoint.txid == parent) {
-                return Rule::ChannelIdReuse.refuse("the splice does not spend a funding output of this channel");
-            }
-        }
+    if !state.fundings.is_empty() {
+        return Rule::ChannelIdReuse.refuse("the channel is registered with another funding output");
     }
     let mut with_funding = state.clone();
     with_funding.fundings.push(Funding {
@@ -87,10 +77,7 @@ pub(super) fn register(
         counterparty: BTreeMap::new(),
         holder: BTreeMap::new(),
     });
-    match parameters.parent {
-        None => with_funding.ledger.fund(paid_msat),
-        Some(_) => with_funding.ledger.abandon(),
-    }
+    with_funding.ledger.fund(paid_msat);
     // A commitment that arrived before its parameters takes effect now, if it is valid.
     if let Some(early) = early {
         with_funding.holder.early = None;
@@ -102,9 +89,8 @@ pub(super) fn register(
 }
 
 fn check_limits(limits: &RulesConfig, parameters: &Parameters, delays: Delays) -> Result<(), Refusal> {
-    if parameters.parent.is_some() && !limits.splices {
-        return Rule::FundingScript
-            .refuse("the funding output comes from a splice, which rules.splices does not allow");
+    if parameters.parent.is_some() {
+        return refuse_splice();
     }
     let check = |who: &str, blocks: u16, limit: Blocks| match limit.contains(blocks) {
         true => Ok(()),
@@ -115,19 +101,9 @@ fn check_limits(limits: &RulesConfig, parameters: &Parameters, delays: Delays) -
     check("we", delays.for_holder, limits.counterparty_contest_delay)
 }
 
-/// A splice spends one funding output and pays another that was registered as its successor.
-pub(super) fn splice(
-    state: &ChannelState,
-    outpoint: FundingOutpoint,
-    pays: &[FundingOutpoint],
-) -> Result<Verdict, Refusal> {
-    registered(state, outpoint)?;
-    close::check_open(state)?;
-    let succeeds = |funding: &Funding| funding.parameters.parent == Some(outpoint.txid);
-    match state.fundings.iter().any(|funding| succeeds(funding) && pays.contains(&funding.outpoint)) {
-        true => Ok(Verdict::Same),
-        false => Rule::FundingScript.refuse("the transaction does not pay a registered funding output of this channel"),
-    }
+/// `funding-script`. The signer cannot tell a splice that the peer agreed to from one that a compromised replica invents.
+pub fn refuse_splice<T>() -> Result<T, Refusal> {
+    Rule::FundingScript.refuse("the signer signs no splices: close the channel, and open another")
 }
 
 #[cfg(test)]

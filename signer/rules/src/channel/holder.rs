@@ -1,7 +1,7 @@
 //! Our commitments: countersigned, then either revoked or signed for broadcast, never both (P6).
 
 use super::{
-    state::{ChannelState, Commitment, Early, FundingOutpoint},
+    state::{ChannelState, Commitment, Early, Funding, FundingOutpoint},
     step::Countersigned,
     verdict::{Verdict, after, check_first, next, reached, record, registered},
 };
@@ -17,7 +17,7 @@ pub(super) fn validate(
     request: &Countersigned,
 ) -> Result<Verdict, Refusal> {
     let funding = registered(state, outpoint)?;
-    let Countersigned { number, commitment, endorsement, money, lost_claims_msat, valid } = request;
+    let Countersigned { number, commitment, endorsement, money, valid } = request;
     let number = *number;
     if let Err(why) = valid {
         return Rule::HolderCountersigned.refuse(why.as_str());
@@ -44,7 +44,6 @@ pub(super) fn validate(
             funding.holder.insert(number, *commitment);
         }
         state.endorsements.insert(number, endorsement.clone());
-        state.lost_claims_msat = state.lost_claims_msat.max(*lost_claims_msat);
         record(state, Place::Commitment(Side::Holder, number), money);
     })
 }
@@ -97,13 +96,11 @@ pub(super) fn release(state: &ChannelState, number: u64) -> Result<Verdict, Refu
         return Rule::RevokeOrder
             .refuse(format!("the next commitment to be revoked is {}, not {number}", after(state.holder.revoked)));
     }
-    // Every funding output that may confirm needs a newer commitment first.
+    // Every funding output that has this commitment needs a newer one first.
     let newer = number + 1;
-    let mut covered = state.fundings.iter().any(|funding| funding.holder.contains_key(&newer));
-    for funding in state.fundings.iter().filter(|funding| funding.holder.contains_key(&number)) {
-        covered &= funding.holder.contains_key(&newer) || state.superseded(funding, newer);
-    }
-    if !covered {
+    let has = |funding: &Funding, number| funding.holder.contains_key(&number);
+    let is_left_behind = |funding: &Funding| has(funding, number) && !has(funding, newer);
+    if !state.fundings.iter().any(|funding| has(funding, newer)) || state.fundings.iter().any(is_left_behind) {
         return Rule::RevokeOrder.refuse(format!("commitment {newer} is not validated"));
     }
     next(state, |state| {

@@ -47,9 +47,8 @@ pub fn decide(limits: &RulesConfig, state: &ChannelState, step: &Step) -> Result
         Step::Register { funding, parameters, delays, paid_msat, early } => {
             funding::register(limits, state, *funding, parameters, *delays, *paid_msat, early.as_ref())
         }
-        Step::SignSplice { funding, pays } => funding::splice(state, *funding, pays),
-        Step::SignCounterparty { funding, number, point, commitment, money, penalty_msat } => {
-            counterparty::sign(state, *funding, *number, *point, *commitment, money, *penalty_msat)
+        Step::SignCounterparty { funding, number, point, commitment, money } => {
+            counterparty::sign(state, *funding, *number, *point, *commitment, money)
         }
         Step::CounterpartyRevokes { number, secret, point } => counterparty::revokes(state, *number, *secret, *point),
         Step::SignCounterpartyHtlc { funding, txid, point } => counterparty::sign_htlc(state, *funding, *txid, *point),

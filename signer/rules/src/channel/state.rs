@@ -20,7 +20,7 @@ use crate::{
 /// The whole record. The default is the record of an unknown channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChannelState {
-    /// More than one only after a splice.
+    /// More than one only if version 0.8 or earlier has signed a splice.
     pub fundings: Vec<Funding>,
     pub counterparty: Counterparty,
     pub holder: Holder,
@@ -38,11 +38,9 @@ pub struct ChannelState {
     /// earlier versions until the next commitment is validated.
     #[serde(deserialize_with = "or_default")]
     pub endorsements: BTreeMap<u64, Endorsement>,
-    /// The least that a penalty brings, over all of the peer's commitments that we have signed, plus what the daily
-    /// allowance has paid beyond that. `None` if it is the whole channel.
+    /// Signers without a bound kept this and the next field, until version 0.8. Records are positional, so both stay.
     #[serde(deserialize_with = "or_default")]
     pub penalty_msat: Option<u64>,
-    /// The most that the claims of a commitment of ours have burnt beyond the limit. The daily allowance has paid it.
     #[serde(deserialize_with = "or_default")]
     pub lost_claims_msat: u64,
     #[serde(deserialize_with = "or_default")]
@@ -86,7 +84,7 @@ impl Funding {
 pub struct Parameters {
     /// The registered `ChannelParameters`, encoded.
     pub encoded: Vec<u8>,
-    /// A hash of the fields that a splice must not change: all but the funding keys, the value and the parent.
+    /// A hash of all fields but the funding keys, the value and the parent. Version 0.8 compares it after a rollback.
     pub lasting: Digest,
     /// The funding transaction that was spent, if a splice made this output.
     pub parent: Option<TxId>,
@@ -134,28 +132,6 @@ pub struct Early {
 impl ChannelState {
     pub fn funding(&self, outpoint: FundingOutpoint) -> Option<&Funding> {
         self.fundings.iter().find(|funding| funding.outpoint == outpoint)
-    }
-
-    /// Whether `old` was replaced by a funding output that has our commitment `number`, so that `old` needs none of its
-    /// own. Splices of one parent replace each other: only one of them can confirm.
-    pub(super) fn superseded(&self, old: &Funding, number: u64) -> bool {
-        self.fundings.iter().filter(|funding| funding.holder.contains_key(&number)).any(|holding| {
-            let sibling = holding.parameters.parent.is_some() && holding.parameters.parent == old.parameters.parent;
-            sibling || self.descends(holding, old.outpoint.txid)
-        })
-    }
-
-    fn descends(&self, from: &Funding, ancestor: TxId) -> bool {
-        let mut funding = Some(from);
-        // Each output was registered after its parent, so the chain of parents is no longer than the list of outputs.
-        for _ in 0..self.fundings.len() {
-            let Some(parent) = funding.and_then(|funding| funding.parameters.parent) else { return false };
-            if parent == ancestor {
-                return true;
-            }
-            funding = self.fundings.iter().find(|funding| funding.outpoint.txid == parent);
-        }
-        false
     }
 
     pub(super) fn funding_mut(&mut self, outpoint: FundingOutpoint) -> Option<&mut Funding> {

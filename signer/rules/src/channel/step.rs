@@ -22,17 +22,8 @@ pub enum Step {
         paid_msat: u64,
         early: Option<Countersigned>,
     },
-    /// Sign the input of a splice that spends `funding`. The splice pays the registered funding outputs `pays`.
-    SignSplice { funding: FundingOutpoint, pays: Vec<FundingOutpoint> },
-    /// Sign the counterparty's next commitment. See [`Money::penalty_msat`].
-    SignCounterparty {
-        funding: FundingOutpoint,
-        number: u64,
-        point: Point,
-        commitment: Commitment,
-        money: Money,
-        penalty_msat: Option<u64>,
-    },
+    /// Sign the counterparty's next commitment.
+    SignCounterparty { funding: FundingOutpoint, number: u64, point: Point, commitment: Commitment, money: Money },
     /// Record that the counterparty has revoked commitment `number` with `secret`, whose point is `point`.
     CounterpartyRevokes { number: u64, secret: [u8; 32], point: Point },
     /// Claim an HTLC of the counterparty commitment `txid`, whose per-commitment point is `point`.
@@ -67,7 +58,5 @@ pub struct Countersigned {
     pub commitment: Commitment,
     pub endorsement: Endorsement,
     pub money: Money,
-    /// See [`Fees::lost_claims_sat`](crate::ledger::Fees::lost_claims_sat).
-    pub lost_claims_msat: u64,
     pub valid: Result<(), String>,
 }

@@ -11,9 +11,8 @@ use self::promises::{Promises, commitment, countersigned, money, outpoint, param
 use super::{close::Payee, verdict::after, *};
 use crate::Rule;
 
-/// Splices are off by default.
 fn limits() -> RulesConfig {
-    RulesConfig { splices: true, ..RulesConfig::default() }
+    RulesConfig::default()
 }
 
 /// The adversary's next request. Numbers are relative to the next valid one, so that random runs make progress.
@@ -79,7 +78,6 @@ impl Op {
                     point: point_of(secret(of)),
                     commitment: commitment(0, funding, number, content),
                     money: money(usize::from(content == 2)),
-                    penalty_msat: None,
                 }
             }
             Op::Revoke { offset, right } => {
@@ -165,20 +163,19 @@ proptest! {
 #[test]
 fn random_runs_reach_deep_states() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();
-    let (mut most_revoked, mut closes, mut signed, mut spliced) = (0, 0, 0, 0);
+    let (mut most_revoked, mut closes, mut signed) = (0, 0, 0);
     for _ in 0..150 {
         let strategy = vec(op(), 250);
         let ops = strategy.new_tree(&mut runner).unwrap().current();
         let first = (Op::Register { funding: 0, variant: 0, early: None }, true);
         let ops = [vec![first], ops.into_iter().map(|op| (op, true)).collect()].concat();
-        let (state, model, _) = drive(&ops);
+        let (_, model, _) = drive(&ops);
         most_revoked = most_revoked.max(model.released.len()).max(model.counterparty_revoked.len());
         closes += usize::from(model.closed);
         signed += usize::from(!model.signed.is_empty());
-        spliced += usize::from(state.fundings.len() > 1);
     }
     assert!(most_revoked > 15, "at most {most_revoked} revocations");
-    assert!(closes > 10 && signed > 10 && spliced > 10, "{closes} closes, {signed} signed, {spliced} spliced");
+    assert!(closes > 10 && signed > 10, "{closes} closes, {signed} signed");
 }
 
 /// An honest channel: one side moves after the other.
@@ -239,29 +236,6 @@ fn an_honest_channel_is_never_refused() {
 }
 
 #[test]
-fn an_honest_splice_is_never_refused() {
-    let mut dance = Dance::new();
-    dance.round(0);
-    // The splice and a replacement of it: the same numbers again, for the new outputs.
-    for splice in [1, 2] {
-        dance.must(Op::Register { funding: splice, variant: 0, early: None });
-        dance.must(Op::SignCounterparty { funding: splice, offset: -1, content: 0, right_point: true });
-        dance.must(Op::Validate { funding: splice, offset: -1, content: 0, valid: true });
-    }
-    // While it is pending every output gets every commitment.
-    for funding in [0, 1, 2] {
-        let offset = if funding == 0 { 0 } else { -1 };
-        dance.must(Op::SignCounterparty { funding, offset, content: 0, right_point: true });
-        dance.must(Op::Validate { funding, offset, content: 0, valid: true });
-    }
-    dance.must(Op::Revoke { offset: 0, right: true });
-    dance.must(Op::Release { offset: 0 });
-    // Once it is locked, only the new output does.
-    dance.round(1);
-    dance.round(1);
-}
-
-#[test]
 fn each_broken_rule_is_named() {
     use Op::*;
     let refused = |ops: Vec<Op>, op: Op, rule: Rule| {
@@ -277,7 +251,7 @@ fn each_broken_rule_is_named() {
     let validate = |offset, content| Validate { funding: 0, offset, content, valid: true };
 
     refused(vec![], Register { funding: 0, variant: 1, early: None }, Rule::ChannelIdReuse);
-    refused(vec![], Register { funding: 1, variant: 1, early: None }, Rule::ChannelIdReuse);
+    refused(vec![], Register { funding: 1, variant: 0, early: None }, Rule::FundingScript);
     refused(vec![], Register { funding: 3, variant: 0, early: None }, Rule::ChannelIdReuse);
     refused(vec![], sign(-1, 1), Rule::CommitmentRepeat);
     refused(vec![], sign(-2, 0), Rule::CommitmentNumber);
@@ -369,10 +343,4 @@ fn claims_spend_only_commitments_that_are_known_and_unrevoked() {
     let anchor = |number| Step::SignAnchor { funding: outpoint(0), txid: commitment(1, 0, number, 0).txid };
     assert_eq!(dance.ask(&anchor(2)), Ok(()));
     assert_eq!(dance.ask(&anchor(1)), Err(Rule::HolderCountersigned));
-    let splice = Step::SignSplice { funding: outpoint(0), pays: vec![outpoint(1)] };
-    assert_eq!(dance.ask(&splice), Err(Rule::FundingScript));
-    dance.must(Op::Register { funding: 1, variant: 0, early: None });
-    assert_eq!(dance.ask(&splice), Ok(()));
-    let elsewhere = Step::SignSplice { funding: outpoint(0), pays: vec![outpoint(2)] };
-    assert_eq!(dance.ask(&elsewhere), Err(Rule::FundingScript));
 }

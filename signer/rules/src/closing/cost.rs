@@ -12,14 +12,10 @@ use crate::{
 };
 
 /// Returns the closing cost of all places, free or taken, and of the channels that need none.
-///
-/// Without a limit on places, it returns all our money in channels. A replica can then forward that into channels that are
-/// too small to be worth a close.
 pub fn total_sat(books: &dyn Books) -> u64 {
-    let Some(bound @ Bound { channel_places: Some(limit), .. }) = books.bound() else {
-        return books.burnable_msat().div_ceil(1000);
-    };
-    let places_sat = bound.prices.places_sat(limit.max(places::taken(books, bound)), bound.max_commitment_fee_sat);
+    let bound = books.bound();
+    let places = bound.channel_places.max(places::taken(books));
+    let places_sat = bound.prices.places_sat(places, bound.max_commitment_fee_sat);
     books
         .channel_ids()
         .iter()
@@ -51,17 +47,6 @@ fn beside_places_sat(books: &dyn Books, bound: Bound, keys_id: &[u8; 32]) -> u64
     }
     // The same money can justify the fee of a child, and then that of its own claim.
     bound.prices.close_sat(slots(keys_id).max(channel.closing.most_htlcs), fee_sat()).min(stake_sat.saturating_mul(2))
-}
-
-/// Returns our money in a channel. After a close, only the HTLCs are still at stake.
-pub fn burnable_msat(channel: &ChannelState) -> u64 {
-    if !channel.closing.is_funded && !channel.ledger.is_enforceable() {
-        0
-    } else if channel.ledger.has_ended() {
-        htlcs_msat(channel)
-    } else {
-        channel.ledger.owned_msat()
-    }
 }
 
 fn htlcs_msat(channel: &ChannelState) -> u64 {

@@ -1,4 +1,4 @@
-//! Limits what closes and breaches can cost, for a node with a bound: `commitment-feerate`, `loss-bound`.
+//! Limits what closes and breaches can cost: `commitment-feerate`, `loss-bound`.
 //!
 //! The kernel counts our balance before the fees of a close. So a thief could burn it as fees: with a commitment that is
 //! mostly fee, with hundreds of HTLCs that are not worth a claim, or with thousands of channels. Each has a fixed limit:
@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::places::Admission;
 use crate::{
-    Refusal, Rule, RulesConfig,
+    Refusal, Rule,
     bound::Bound,
     channel::{ChannelState, Funding, TxId},
     ledger::Money,
@@ -53,22 +53,20 @@ impl Closing {
 /// Judges a channel's next record. A channel may always repeat a fee or a number of HTLCs that it has had before.
 pub(crate) fn check(books: &mut dyn Books, keys_id: &[u8; 32], next: &mut ChannelState) -> Result<(), Refusal> {
     let before = books.channel(keys_id);
-    if let Some(bound) = books.bound() {
-        let Closing { most_fee_sat, most_htlcs, .. } = next.closing;
-        let slots = slots(keys_id);
-        if most_htlcs > before.closing.most_htlcs.max(slots) {
-            return Rule::LossBound.refuse(format!(
-                "the commitment has {most_htlcs} HTLCs, and the channel was opened with {slots} slots: force-close it"
-            ));
-        }
-        let limit_sat = fee_limit_sat(bound, keys_id, before);
-        if most_fee_sat > limit_sat {
-            let why = format!(
-                "the fee is {most_fee_sat}sat, and rules.max_commitment_fee_sat allows this channel {limit_sat}sat"
-            );
-            let pass = Pass { purpose: fee_pass(next), msat: most_fee_sat.saturating_mul(1000) };
-            pass.demand(&|pass| has_pass(books, pass), Rule::CommitmentFeerate, why)?;
-        }
+    let Closing { most_fee_sat, most_htlcs, .. } = next.closing;
+    let slots = slots(keys_id);
+    if most_htlcs > before.closing.most_htlcs.max(slots) {
+        return Rule::LossBound.refuse(format!(
+            "the commitment has {most_htlcs} HTLCs, and the channel was opened with {slots} slots: force-close it"
+        ));
+    }
+    let limit_sat = fee_limit_sat(books.bound(), keys_id, before);
+    if most_fee_sat > limit_sat {
+        let why = format!(
+            "the fee is {most_fee_sat}sat, and rules.max_commitment_fee_sat allows this channel {limit_sat}sat"
+        );
+        let pass = Pass { purpose: fee_pass(next), msat: most_fee_sat.saturating_mul(1000) };
+        pass.demand(&|pass| has_pass(books, pass), Rule::CommitmentFeerate, why)?;
     }
     let is_paying = !next.ledger.is_settled() && next.ledger != before.ledger;
     if is_paying && !places::is_closed(books, next) {
@@ -100,7 +98,8 @@ pub(crate) fn forget_fundings(books: &mut dyn Books, replaced: &BTreeSet<TxId>) 
 /// Lets the channels of a guard of version 0.5 or earlier keep their terms.
 pub(crate) fn inherit(books: &mut dyn Books) {
     // Those versions have not recorded fees, but the least that a penalty brings. Without a bound, that leaves out this much.
-    let usual_sat = RulesConfig::default().dust_exposure_sat + ANCHORS_SAT + 2 * DUST_SAT;
+    const DUST_EXPOSURE_SAT: u64 = 1_000_000;
+    let usual_sat = DUST_EXPOSURE_SAT + ANCHORS_SAT + 2 * DUST_SAT;
     for keys_id in books.channel_ids() {
         let channel = books.channel(&keys_id);
         if places::is_closed(books, channel) {

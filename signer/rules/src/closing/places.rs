@@ -3,16 +3,17 @@
 //! A channel takes its places when we fund it, or with its first HTLC. Until then it holds nothing but the peer's gifts, so
 //! a stranger who only asks for channels takes none. A closed channel keeps its places until midnight.
 
-use holdfast_proto::{closing, shares};
+use holdfast_proto::closing;
 use serde::{Deserialize, Serialize};
 
-use super::{slots, store};
+use super::{Closing, slots, store};
 use crate::{
     Refusal, Rule,
     bound::Bound,
     chain::FINAL,
     channel::ChannelState,
     ledger::Place,
+    notes::{CURRENT, Note},
     orders::Purpose,
     pass::Pass,
     spending::{Books, budget::use_pass, external},
@@ -29,6 +30,36 @@ pub(crate) enum Admission {
     Exempt,
 }
 
+/// Exempts the channels that a guard has when places first apply to it. Call it before each decision.
+///
+/// A node without places may have accepted a channel that has no anchors, or more channels than fit. Their first HTLCs would
+/// be refused, and hold them.
+pub(crate) fn begin(books: &mut dyn Books) {
+    let begun = Note::<()>::at(Purpose::of(b"places", &[]));
+    if begun.get(books).is_some() {
+        return;
+    }
+    begun.set(books, (), CURRENT);
+    let all = books.channel_ids();
+    // Version 0.8 wrote no such note, but gave places only if it had a limit.
+    if all.iter().any(|keys_id| books.channel(keys_id).closing.admission == Some(Admission::Placed)) {
+        return;
+    }
+    for keys_id in all {
+        let channel = books.channel(&keys_id);
+        let may_be_used = !channel.fundings.is_empty() && !is_closing(channel) && !is_abandoned(books, channel);
+        if channel.closing.admission.is_none() && may_be_used {
+            exempt(books, &keys_id);
+        }
+    }
+}
+
+/// Lets a channel hold money of ours without a place, and without anchors.
+pub fn exempt(books: &mut dyn Books, keys_id: &[u8; 32]) {
+    let closing = Closing { admission: Some(Admission::Exempt), ..books.channel(keys_id).closing };
+    store(books, keys_id, closing);
+}
+
 /// Admits a channel, unless it is admitted already.
 pub(super) fn admit(
     books: &mut dyn Books,
@@ -40,8 +71,7 @@ pub(super) fn admit(
         return Ok(());
     }
     let admission = match obstacle(books, keys_id, channel, wanted) {
-        None if has_limit(books) => wanted,
-        None => Admission::Exempt,
+        None => wanted,
         Some(why) => {
             // A refused open is repeated with new keys, so the pass names only the capacity.
             let sat = channel.parameters().channel_value_sat;
@@ -59,16 +89,15 @@ pub(super) fn admit(
 
 /// Says why a new channel needs a pass, if it does.
 fn obstacle(books: &dyn Books, keys_id: &[u8; 32], channel: &ChannelState, wanted: Admission) -> Option<String> {
-    let bound = books.bound()?;
-    if lacks_anchors(bound, channel) {
+    if !channel.has_anchors() {
         return Some("the channel has no anchors, so its close could cost its whole capacity".into());
     }
     if wanted == Admission::Exempt {
         return None;
     }
-    let limit = bound.channel_places?;
-    let free = limit.saturating_sub(taken(books, bound));
-    let needed = needed(bound, keys_id, channel);
+    let limit = books.bound().channel_places;
+    let free = limit.saturating_sub(taken(books));
+    let needed = needed(books.bound(), keys_id, channel);
     (needed > free).then(|| {
         format!(
             "the channel needs {needed} of the {limit} rules.channel_places unless an operator without a cap orders it, \
@@ -77,56 +106,50 @@ fn obstacle(books: &dyn Books, keys_id: &[u8; 32], channel: &ChannelState, wante
     })
 }
 
-/// Returns the capacity up to which a channel without anchors needs no pass.
-///
-/// Without a limit on places, all money in channels counts as the closing cost anyway. Such a node keeps accepting the sizes
-/// that version 0.5 did.
-pub(crate) fn most_without_anchors_sat(bound: Bound) -> u64 {
-    if bound.channel_places.is_some() { 0 } else { shares::of(bound.budgets().risk_sat, shares::EXPOSED) }
-}
-
-fn lacks_anchors(bound: Bound, channel: &ChannelState) -> bool {
-    !channel.has_anchors() && channel.parameters().channel_value_sat > most_without_anchors_sat(bound)
-}
-
 /// Ends the admissions of channels that have closed or were never funded. Call it after each block.
 pub fn follow_chain(books: &mut dyn Books) {
     let today = books.today().day;
     for keys_id in books.channel_ids() {
         let channel = books.channel(&keys_id);
         let mut closing = channel.closing;
-        let is_overdue = !is_on_chain(channel) && channel.ledger.changed_on + UNFUNDED_DAYS < today;
-        match closing.admission {
-            // An operator who sets the limit later must not stop a channel that is open, but still unused.
-            None if !has_limit(books) && is_usable(books, channel) => closing.admission = Some(Admission::Exempt),
-            None => {}
-            Some(admission) => {
-                let was_never_funded = is_cancelled(channel) || admission == Admission::Placed && is_overdue;
-                if is_closed(books, channel) || was_never_funded {
-                    closing.last_day.get_or_insert(today);
-                }
-            }
+        let was_never_funded = match closing.admission {
+            None => continue,
+            Some(Admission::Placed) => is_overdue(books, channel),
+            Some(Admission::Exempt) => is_abandoned(books, channel),
+        };
+        if was_never_funded || is_cancelled(channel) || is_closed(books, channel) {
+            closing.last_day.get_or_insert(today);
         }
         store(books, &keys_id, closing);
     }
 }
 
+fn is_overdue(books: &dyn Books, channel: &ChannelState) -> bool {
+    !is_on_chain(channel) && channel.ledger.changed_on + UNFUNDED_DAYS < books.today().day
+}
+
+/// Whether a channel's funding is overdue, and nothing of ours has ever entered it.
+fn is_abandoned(books: &dyn Books, channel: &ChannelState) -> bool {
+    let is_unused = channel.holder.newest.max(channel.counterparty.newest) <= Some(0);
+    is_overdue(books, channel) && is_unused && !channel.closing.is_funded && channel.is_ledger_complete()
+}
+
 /// Returns how many places the node may still offer to peers. It must keep some for the channels that are still unused.
-pub(crate) fn free(books: &dyn Books, bound: Bound) -> Option<u64> {
+pub(crate) fn free(books: &dyn Books) -> u64 {
     let has_claim = |channel: &ChannelState| match admission(books, channel) {
         Some(admission) => admission == Admission::Placed,
-        None => is_usable(books, channel),
+        None => is_usable(channel),
     };
-    Some(bound.channel_places?.saturating_sub(count(books, bound, has_claim)))
+    books.bound().channel_places.saturating_sub(count(books, has_claim))
 }
 
-pub(super) fn taken(books: &dyn Books, bound: Bound) -> u64 {
-    count(books, bound, |channel| admission(books, channel) == Some(Admission::Placed))
+pub(super) fn taken(books: &dyn Books) -> u64 {
+    count(books, |channel| admission(books, channel) == Some(Admission::Placed))
 }
 
-fn count(books: &dyn Books, bound: Bound, counts: impl Fn(&ChannelState) -> bool) -> u64 {
+fn count(books: &dyn Books, counts: impl Fn(&ChannelState) -> bool) -> u64 {
     let counted = books.channel_ids().into_iter().filter(|keys_id| counts(books.channel(keys_id)));
-    counted.map(|keys_id| needed(bound, &keys_id, books.channel(&keys_id))).fold(0, u64::saturating_add)
+    counted.map(|keys_id| needed(books.bound(), &keys_id, books.channel(&keys_id))).fold(0, u64::saturating_add)
 }
 
 /// A channel that has exceeded its limits, with a pass or under other settings, takes further places for that.
@@ -141,17 +164,13 @@ pub(super) fn admission(books: &dyn Books, channel: &ChannelState) -> Option<Adm
     if has_ended { None } else { channel.closing.admission }
 }
 
-fn has_limit(books: &dyn Books) -> bool {
-    books.bound().is_some_and(|bound| bound.channel_places.is_some())
+/// Whether a channel is on the chain, and could get its first HTLC without a pass.
+fn is_usable(channel: &ChannelState) -> bool {
+    is_on_chain(channel) && !is_closing(channel) && channel.has_anchors()
 }
 
-/// Whether a channel is on the chain, and could get its first HTLC without a pass.
-fn is_usable(books: &dyn Books, channel: &ChannelState) -> bool {
-    let is_closing = channel.close_signed || channel.holder.signed.is_some() || channel.sightings.spent.is_some();
-    is_on_chain(channel)
-        && !is_closing
-        && !channel.lost
-        && !books.bound().is_some_and(|bound| lacks_anchors(bound, channel))
+fn is_closing(channel: &ChannelState) -> bool {
+    channel.close_signed || channel.holder.signed.is_some() || channel.sightings.spent.is_some() || channel.lost
 }
 
 pub(super) fn is_on_chain(channel: &ChannelState) -> bool {

@@ -34,10 +34,9 @@ impl Ledger {
         lost_msat
     }
 
-    pub(crate) fn part(&self, channel: ChannelId, hash: &Digest, funding: Funding, tip: u32, has_bound: bool) -> Part {
+    pub(crate) fn part(&self, channel: ChannelId, hash: &Digest, funding: Funding, tip: u32) -> Part {
         // A peer could otherwise hold a part of the bound for ever, with an HTLC that never expires.
-        let is_left =
-            |htlc: &Htlc| htlc.listed.expiry.saturating_add(ABANDONED) < tip || has_bound && !htlc.is_timely();
+        let is_left = |htlc: &Htlc| htlc.listed.expiry.saturating_add(ABANDONED) < tip || !htlc.is_timely();
         let may_end = |htlc: &Htlc| htlc.is_pending() && htlc.states & FORFEITED == 0 && !(self.ended && is_left(htlc));
         let unbooked = || self.of(hash).iter().filter(|htlc| htlc.is_bookable());
         let is_open =

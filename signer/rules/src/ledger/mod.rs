@@ -214,11 +214,6 @@ impl Ledger {
         incoming.for_each(|htlc| htlc.preimage = Some(*preimage));
     }
 
-    /// Forgets everything, and records nothing more.
-    pub fn abandon(&mut self) {
-        *self = Self { ended: true, ..Self::default() };
-    }
-
     fn remove(&mut self, place: usize) {
         self.balances[place] = None;
         self.htlcs.iter_mut().for_each(|htlc| htlc.set(place, State::Absent));
@@ -319,10 +314,6 @@ impl Ledger {
                 htlcs.iter().filter(counts).map(|htlc| htlc.listed).partition(|htlc| htlc.outgoing);
             Part { hash: htlcs[0].listed.hash, outgoing, incoming }
         })
-    }
-
-    pub fn has_settled_htlcs(&self) -> bool {
-        self.htlcs.iter().any(Htlc::is_settled)
     }
 
     pub fn hashes(&self) -> BTreeSet<Digest> {
@@ -437,19 +428,4 @@ impl Ledger {
 /// The most of these HTLCs that any one transaction has in a state that `counts`.
 fn most(htlcs: &[Htlc], counts: fn(State) -> bool) -> usize {
     (0..PLACES).map(|place| htlcs.iter().filter(|htlc| counts(htlc.state(place))).count()).max().unwrap_or(0)
-}
-
-/// Our balance in the open channels, as the base of the default allowance. Takes the sum of their books, and each ledger
-/// with settled HTLCs and whether its channel is open. Money that may still be forwarded is not ours: a peer could lend it.
-pub fn held_msat<'a>(booked_msat: i128, ledgers: impl Iterator<Item = (&'a Ledger, bool)>) -> u64 {
-    let (mut held_msat, mut lent_msat) = (booked_msat, BTreeMap::<Digest, i128>::new());
-    for (ledger, is_open) in ledgers.filter(|(ledger, _)| ledger.is_enforceable()) {
-        for Htlc { listed, .. } in ledger.htlcs.iter().filter(|htlc| htlc.is_settled()) {
-            let gained_msat = i128::from(listed.amount_msat) * if listed.outgoing { -1 } else { 1 };
-            held_msat += if is_open { gained_msat } else { 0 };
-            *lent_msat.entry(listed.hash).or_default() += gained_msat;
-        }
-    }
-    let lent_msat: i128 = lent_msat.into_values().filter(|msat| *msat > 0).sum();
-    u64::try_from((held_msat - lent_msat).max(0)).unwrap_or(u64::MAX)
 }

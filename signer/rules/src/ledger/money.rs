@@ -111,24 +111,6 @@ impl Money {
         Ok(Self { balance_msat, fee_sat, htlcs, preimages: preimages.iter().map(proof).collect(), settled: None })
     }
 
-    /// What a penalty brings if the peer publishes this commitment of its own after it has revoked it. `None` if that is
-    /// the whole channel, except for fees that honest peers cause too.
-    pub fn penalty_msat(
-        &self,
-        limits: &RulesConfig,
-        parameters: &ChannelTransactionParameters,
-        commitment: &CommitmentFields,
-    ) -> Option<u64> {
-        let fees = Fees::of(parameters, commitment);
-        let (usual_sat, claims_sat) = (fees.usual_commitment_sat(limits), fees.lost_claims_sat(limits));
-        // `dust-exposure` limits the HTLCs without an output.
-        let htlcs_sat = self.htlcs.iter().map(|htlc| htlc.amount_msat.div_ceil(1000)).fold(0, u64::saturating_add);
-        let balances_sat = commitment.to_broadcaster_sat + commitment.to_countersignatory_sat + 2 * DUST_SAT;
-        let value_sat = parameters.channel_value_satoshis;
-        let kept_sat = balances_sat.saturating_add(htlcs_sat).saturating_add(usual_sat).min(value_sat);
-        Some(kept_sat.saturating_sub(claims_sat)).filter(|sat| *sat < value_sat).map(|sat| sat * 1000)
-    }
-
     /// The money of a cooperative close that pays us `ours_sat`. `fee_sat` is what neither side gets.
     pub fn of_close(limits: &RulesConfig, we_fund: bool, ours_sat: u64, fee_sat: u64) -> Self {
         let own_fee_sat = Self::own_close_fee_sat(limits, we_fund, fee_sat);

@@ -22,6 +22,6 @@ fn keys_are_hashes_of_the_kind_and_the_subject() {
 
 #[test]
 fn values_keep_their_encoding() {
-    assert_eq!([Raised(true).encode(), ().encode(), FeeRate::from_sat_per_vb_u32(3).encode()], [1, 0, 750]);
+    assert_eq!([Raised(true).encode(), ().encode()], [1, 0]);
     assert_eq!([0, 1, 5000].map(Raised::decode), [Raised(false), Raised(true), Raised(true)]);
 }

@@ -62,7 +62,7 @@ pub fn open_grants(books: &dyn Books) -> impl Iterator<Item = (Digest, Grant)> {
 
 /// Checks that an amount would fit into a purse now.
 pub fn check(books: &dyn Books, limit: Limit, msat: u64) -> Result<(), Full> {
-    today(books).check(limit, msat, |limit| sizes::limit_msat(books, limit))
+    today(books).check(limit, msat, |limit| Some(sizes::limit_msat(books, limit)))
 }
 
 /// Counts money that leaves without an HTLC.

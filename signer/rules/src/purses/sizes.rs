@@ -8,21 +8,22 @@ use crate::{
     orders::Purpose,
     pass::Pass,
     spending::{Books, budget::noted_msat},
-    unbounded,
 };
 
-/// Returns `None` if there is no such limit.
-pub fn limit_msat(books: &dyn Books, limit: Limit) -> Option<u64> {
-    let Some(bound) = books.bound() else {
-        return unbounded::limit_msat(books, limit);
-    };
+/// Returns the size of a purse.
+pub fn limit_msat(books: &dyn Books, limit: Limit) -> u64 {
+    let bound = books.bound();
     let allowance_sat = books.node().limits.daily_allowance_sat.unwrap_or(shares::of(bound.sat, shares::ALLOWANCE));
     let with_pass = |sat: u64| sat.saturating_mul(1000).saturating_add(noted_msat(books, &Purpose::bound()));
     match limit {
-        Limit::Allowance => Some(allowance_sat.saturating_mul(1000)),
-        Limit::Forwards => Some(with_pass(bound.budgets().forwards_sat(allowance_sat))),
-        Limit::Total => Some(with_pass(bound.budgets().risk_sat)),
-        Limit::Repayments => bound.daily_repayments_sat.map(|sat| sat.saturating_mul(1000)),
+        Limit::Allowance => allowance_sat.saturating_mul(1000),
+        Limit::Forwards => with_pass(bound.budgets().forwards_sat(allowance_sat)),
+        Limit::Total => with_pass(bound.budgets().risk_sat),
+        Limit::Repayments => {
+            // The default follows the bound, and so can exceed the policy.
+            let pinned_sat = books.node().policy.as_ref().map_or(u64::MAX, |policy| policy.rules.repayments_sat());
+            bound.daily_repayments_sat.min(pinned_sat).saturating_mul(1000)
+        }
     }
 }
 

@@ -21,11 +21,19 @@ use crate::{
     },
 };
 
-/// Creates the purses if the guard has none. Call it before each decision.
+/// Adds what the guard of an earlier version lacks. Call it before each decision.
 pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
-    if books.purses().is_some() || books.check_sound().is_err() {
+    if books.check_sound().is_err() {
         return Ok(());
     }
+    if books.purses().is_none() {
+        create_purses(books)?;
+    }
+    closing::places::begin(books);
+    Ok(())
+}
+
+fn create_purses(books: &mut dyn Books) -> Result<(), Refusal> {
     books.set_purses(Purses::default());
     books.set_totals(Totals::today(books));
     carry_over_spending(books);
@@ -94,9 +102,8 @@ fn carry_over_spending(books: &mut dyn Books) {
     let today = books.today();
     let reserved = reservations(books).filter(|it| day(it.until_ms.saturating_sub(DAY_MS)) == today.day);
     let allowed_msat = reserved.map(|note| note.left_msat).fold(today.former_allowance_msat, u64::saturating_sub);
-    // With a bound, this note includes what the allowance has paid.
-    let lost_msat =
-        noted_msat(books, &Tally::lost(today.day)).saturating_sub(books.bound().map_or(0, |_| allowed_msat));
+    // Only signers with a bound wrote this note. It includes what the allowance has paid.
+    let lost_msat = noted_msat(books, &Tally::lost(today.day)).saturating_sub(allowed_msat);
     for (limit, msat) in [(Limit::Allowance, allowed_msat), (Limit::Total, lost_msat)] {
         // An upgrade is never refused.
         let _ = with_kernel(books, |kernel| kernel.spend(limit, msat, Payer::Upgrade));

@@ -58,7 +58,7 @@ impl World for Records<'_> {
     }
 
     fn limit_msat(&self, limit: Limit) -> Option<u64> {
-        sizes::limit_msat(self.books, limit)
+        Some(sizes::limit_msat(self.books, limit))
     }
 
     fn purses(&self) -> Purses {
@@ -90,13 +90,7 @@ impl World for Records<'_> {
         let hash = &Bytes(*hash);
         let part = |keys_id: ChannelId| {
             let channel = self.channel(&keys_id);
-            channel.ledger.part(
-                keys_id,
-                hash,
-                self.funding(channel),
-                self.books.chain().height,
-                self.books.bound().is_some(),
-            )
+            channel.ledger.part(keys_id, hash, self.funding(channel), self.books.chain().height)
         };
         self.books.channels_with(hash).into_iter().map(part).collect()
     }

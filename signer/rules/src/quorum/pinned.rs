@@ -8,6 +8,9 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::{RulesConfig, cold::ColdWallet};
 
 const BOUND: &str = "max_daily_loss_sat";
+const REPAYMENTS: &str = "daily_repayments_sat";
+const PLACES: &str = "channel_places";
+const COMMITMENT_FEE: &str = "max_commitment_fee_sat";
 const DESTINATIONS: &str = "destinations";
 const UNLIMITED: &str = "unlimited";
 const COLD: &str = "cold_descriptor";
@@ -25,15 +28,14 @@ impl PinnedRules {
     pub fn of(rules: &RulesConfig) -> Self {
         // Names every field, so that a new setting cannot escape the policy.
         let RulesConfig {
-            max_daily_loss_sat,
-            daily_repayments_sat,
+            max_daily_loss_sat: _,
+            daily_repayments_sat: _,
             channel_places,
             max_commitment_fee_sat,
             defended_fee_rate_sat_per_vb,
             holder_contest_delay,
             counterparty_contest_delay,
-            // A configuration with a bound cannot have them.
-            splices: _,
+            splices: (),
             // It follows the machine, and a claim may be waiting for a higher one.
             max_records_mb: _,
             dust_exposure_sat,
@@ -47,10 +49,10 @@ impl PinnedRules {
             invoice_max_expiry_secs,
         } = rules.clone();
         let ceilings = [
-            (BOUND, max_daily_loss_sat.unwrap_or(u64::MAX)),
-            ("daily_repayments_sat", daily_repayments_sat.unwrap_or(u64::MAX)),
-            ("channel_places", channel_places.unwrap_or(u64::MAX)),
-            ("max_commitment_fee_sat", max_commitment_fee_sat),
+            (BOUND, rules.bound_sat()),
+            (REPAYMENTS, rules.repayments_sat()),
+            (PLACES, channel_places),
+            (COMMITMENT_FEE, max_commitment_fee_sat),
             ("holder_contest_delay.max", holder_contest_delay.max.into()),
             ("counterparty_contest_delay.max", counterparty_contest_delay.max.into()),
             ("dust_exposure_sat", dust_exposure_sat),
@@ -73,6 +75,22 @@ impl PinnedRules {
             destinations: destinations.iter().map(|address| address.assume_checked_ref().to_string()).collect(),
             cold_descriptors: cold_descriptor.iter().map(ToString::to_string).collect(),
         }
+    }
+
+    /// Returns what a policy must [admit](Self::admit) of a signer's rules.
+    ///
+    /// The default limit on repayments rises with the bound, and yields to the policy. Otherwise, a quorum that raises only the
+    /// bound would stop the signers.
+    pub fn demanded_by(rules: &RulesConfig) -> Self {
+        let mut demanded = Self::of(rules);
+        if rules.daily_repayments_sat.is_none() {
+            demanded.ceilings.remove(REPAYMENTS);
+        }
+        demanded
+    }
+
+    pub(crate) fn repayments_sat(&self) -> u64 {
+        self.ceilings.get(REPAYMENTS).copied().unwrap_or(u64::MAX)
     }
 
     /// These rules with some values replaced. Spaces separate the items of a list.
@@ -105,7 +123,7 @@ impl PinnedRules {
         }
         match next.ceilings.get(BOUND) {
             Some(&u64::MAX) => {
-                Err(format!("needs a bound, or a replica could go round it: set rules.{BOUND} at the signers"))
+                Err(format!("needs a bound, or a replica could go round it: give rules.{BOUND} a number"))
             }
             _ => Ok(next),
         }
@@ -140,9 +158,12 @@ impl PinnedRules {
     }
 }
 
-/// A policy that an earlier version has stored pins each newer setting at its default.
+/// A policy of version 0.5 pins each newer setting at its first default, whatever the default is today.
 fn with_newer_settings<'de, D: Deserializer<'de>>(deserializer: D) -> Result<BTreeMap<String, u64>, D::Error> {
-    let mut ceilings = PinnedRules::of(&RulesConfig::default()).ceilings;
+    let mut ceilings = BTreeMap::from(
+        [(REPAYMENTS, u64::MAX), (PLACES, u64::MAX), (COMMITMENT_FEE, 1_450_000)]
+            .map(|(name, value)| (name.to_owned(), value)),
+    );
     ceilings.append(&mut BTreeMap::deserialize(deserializer)?);
     Ok(ceilings)
 }
@@ -153,8 +174,9 @@ mod tests {
 
     #[test]
     fn a_policy_of_version_0_5_can_pin_the_newer_settings() {
-        const NEWER: [&str; 3] = ["daily_repayments_sat", "channel_places", "max_commitment_fee_sat"];
-        let rules = RulesConfig { max_daily_loss_sat: Some(1), ..RulesConfig::default() };
+        const NEWER: [&str; 3] = [REPAYMENTS, PLACES, COMMITMENT_FEE];
+        // These are above today's defaults, and such a signer must still start.
+        let rules = RulesConfig { daily_repayments_sat: Some(1 << 40), channel_places: 1000, ..RulesConfig::default() };
         let signers = PinnedRules::of(&rules);
         let mut former = signers.clone();
         former.ceilings.retain(|name, _| !NEWER.contains(&name.as_str()));

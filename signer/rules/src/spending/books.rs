@@ -69,12 +69,8 @@ pub trait Books {
     fn today(&self) -> Spending;
     fn set_spending(&mut self, spending: Spending);
     fn chain(&self) -> &ChainView;
-    /// Our balance in all open channels.
-    fn held_msat(&self) -> u64;
-    /// The sum of [`burnable_msat`](crate::closing::cost::burnable_msat) over all channels.
-    fn burnable_msat(&self) -> u64;
     fn channel_ids(&self) -> Vec<[u8; 32]>;
-    fn bound(&self) -> Option<Bound>;
+    fn bound(&self) -> Bound;
     /// The most that these operators may order in a day.
     fn daily_orders_sat(&self) -> &BTreeMap<String, u64>;
     /// Returns `None` for a guard that an earlier version has used last.

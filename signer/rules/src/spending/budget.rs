@@ -14,12 +14,12 @@ pub const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 /// The amount that the node may spend today without an order.
 pub fn allowance_msat(books: &dyn Books) -> u64 {
-    own_limit_msat(books).min(books.bound().map_or(u64::MAX, |bound| bound.sat.saturating_mul(1000)))
+    own_limit_msat(books).min(books.bound().sat.saturating_mul(1000))
 }
 
 /// The bound keeps to its own limit, so the allowance need not know that.
 fn own_limit_msat(books: &dyn Books) -> u64 {
-    sizes::limit_msat(books, Limit::Allowance).unwrap_or(u64::MAX)
+    sizes::limit_msat(books, Limit::Allowance)
 }
 
 pub fn allowance_left_msat(books: &dyn Books) -> u64 {

@@ -6,7 +6,7 @@ use super::{
 };
 use crate::{
     Refusal, Rule,
-    channel::{ChannelState, Digest},
+    channel::Digest,
     orders::Purpose,
     pass::Pass,
     purses::{self, Limit, Payer, Purse, sizes, with_kernel},
@@ -62,17 +62,11 @@ impl Costs {
 
     /// Uses up the pass for these costs if there is one. Otherwise, they must fit into the allowance.
     fn payer(&self, books: &mut dyn Books, keys_id: &[u8; 32]) -> Result<Payer, Refusal> {
-        // A pass covers all that the penalty can ever lack. Otherwise, each further payment to us would need another.
-        let lacks_penalty = self.0.iter().any(|(rule, ..)| *rule == Rule::Penalty);
         let pass = Pass {
             purpose: Purpose::loss(keys_id, self.0.iter().map(|(_, cost, _)| cost.hash())),
-            msat: self.total_msat().saturating_add(if lacks_penalty { room_msat(books.channel(keys_id)) } else { 0 }),
+            msat: self.total_msat(),
         };
         if use_pass(books, &pass) {
-            if lacks_penalty {
-                let excused = ChannelState { penalty_msat: None, ..books.channel(keys_id).clone() };
-                books.set_channel(*keys_id, excused);
-            }
             return Ok(Payer::Pass);
         }
         for (rule, cost, msat) in &self.0 {
@@ -103,10 +97,4 @@ impl Cost {
             Self::Uncovered(hash) | Self::Grant { hash, .. } => Some(*hash),
         }
     }
-}
-
-/// How much more of the channel can become ours.
-fn room_msat(state: &ChannelState) -> u64 {
-    let value_sat = state.fundings.iter().map(|funding| funding.decoded().channel_value_sat).max().unwrap_or(0);
-    value_sat.saturating_mul(1000).saturating_sub(state.ledger.most_msat())
 }

@@ -26,10 +26,9 @@ use crate::{
 /// Enough for what a peer usually adds to our first offer for a cooperative close.
 const LEAST_ROOM_MSAT: u64 = 5_000_000;
 
-/// The daily limits on fees, by [`Urgency`]. With a bound, they are parts of it.
+/// The daily limits on fees, by [`Urgency`]. They are parts of the bound.
 pub fn daily_limits_sat(limits: &RulesConfig) -> [u64; 2] {
-    let configured = [limits.onchain_daily_fee_sat, limits.onchain_daily_deadline_fee_sat];
-    Bound::of(limits).map_or(configured, |bound| bound.budgets().fees_sat)
+    Bound::of(limits).budgets().fees_sat
 }
 
 /// Adds the fee of a transaction to today's total. The daily allowance pays for any excess over the limit.
@@ -107,8 +106,8 @@ fn charge_to(
     *fees_msat = fees_msat.saturating_add(unordered_msat);
     let excess_msat = unordered_msat.saturating_sub(left_msat);
     let is_too_much = |and: &str| {
-        let shrunk = books.bound().map_or("", |_| ", as far as rules.max_daily_loss_sat has room for it");
-        pass.refuse(Rule::OnchainFee, format!("today's fees would exceed {limit_sat}sat (rules.{key}{shrunk}){and}"))
+        let set_by = format!("rules.{key}, as far as rules.max_daily_loss_sat has room for it");
+        pass.refuse(Rule::OnchainFee, format!("today's fees would exceed {limit_sat}sat ({set_by}){and}"))
     };
     if excess_msat > 0 && urgency == Urgency::Deadline && watch::is_ready(books) {
         return is_too_much("");
@@ -161,9 +160,9 @@ pub fn charge_claim(
     let mut fee = Fee::new(limits, Amount::from_sat(fee_msat / 1000));
     // Every claim needs one output.
     fee.later = later_cost(limits, transaction.output.iter().take(1).map(|output| output.value), &transaction.output);
-    if let Some(bound) = books.bound().filter(|_| needs_sweep) {
+    if needs_sweep {
         let sat = transaction.output.iter().map(|output| output.value.to_sat()).fold(0, u64::saturating_add);
-        fee.later += Amount::from_sat(sat - bound.after_sweep_sat(sat));
+        fee.later += Amount::from_sat(sat - books.bound().after_sweep_sat(sat));
     }
     charge_to(books, limits, &Exclusion::new(transaction, &[]), Payer::Claim, fee, urgency)
 }

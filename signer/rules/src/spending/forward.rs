@@ -34,7 +34,7 @@ use crate::{
         cost::{EXPIRY_DELTA, Payments},
     },
     purses::{self, Payer, Purse, upgrade},
-    receipts, unbounded,
+    receipts,
 };
 
 /// An HTLC that the node wants to forward.
@@ -44,8 +44,6 @@ pub struct Forward {
     pub incoming: Listed,
     /// The earliest and the latest expiry that the outgoing HTLC may have.
     pub expiries: [u32; 2],
-    /// The channels through which it may leave, if they are unconfirmed or have no anchors.
-    pub onward: BTreeSet<FundingOutpoint>,
 }
 
 impl Forward {
@@ -66,7 +64,7 @@ impl Forward {
     }
 
     fn check(&self, books: &dyn Books) -> Result<(), Refusal> {
-        let Self { funding, incoming, expiries, onward } = self;
+        let Self { funding, incoming, expiries } = self;
         let (hash, payments) = (&incoming.hash, OtherChannels { books, keys_id: &ANY });
         let channels: Vec<&ChannelState> = books.channels_with(hash).iter().map(|id| books.channel(id)).collect();
         let Some(channel) = channels.iter().find(|channel| channel.funding(*funding).is_some()) else {
@@ -78,7 +76,7 @@ impl Forward {
         let has_outgoing =
             |channel: &&ChannelState| channel.ledger.htlcs().any(|(of, _)| of.outgoing && of.hash == *hash);
         // The ledgers keep a payment's HTLCs until the last has ended, and a peer could add to them for ever.
-        if books.bound().is_some() && channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
+        if channels.iter().any(|channel| channel.ledger.has_paid(hash)) {
             return Rule::LossBound.refuse("a forward with the same hash was paid already");
         }
         if !is_forward(books, hash) {
@@ -107,8 +105,7 @@ impl Forward {
                 });
             }
         }
-        let onward: Vec<_> = onward.iter().flat_map(|of| books.channels_on(*of)).map(|id| books.channel(&id)).collect();
-        unbounded::check_forward(books, incoming, &channels, &onward)
+        Ok(())
     }
 }
 
@@ -149,18 +146,15 @@ pub(super) fn check_cover(
     next: &mut ChannelState,
     step: Step<'_>,
     costs: &mut Costs,
-) -> Result<(), Refusal> {
+) {
     let before = &books.channel(keys_id).ledger;
     let others = OtherChannels { books, keys_id };
     next.ledger.mark_strays(before, |hash| others.account(hash, before).exposed_msat() > others.repaid_msat(hash));
     let is_forward = |hash: &&Digest| is_forward(books, hash) || step.drawing.contains(&(**hash, Purse::Forwards));
-    let uncovered = |ledger: &Ledger| -> Vec<_> {
-        let forwards = step.changed.iter().filter(is_forward);
-        forwards.map(|hash| (*hash, ledger.uncovered(before, hash, &step.offered, &others))).collect()
-    };
-    let found = uncovered(&next.ledger);
-    found.iter().for_each(|(hash, (rule, msat))| costs.add(*rule, Cost::Uncovered(*hash), *msat));
-    unbounded::check_step(books, keys_id, next, &step.offered, &found, uncovered)
+    for hash in step.changed.iter().filter(is_forward) {
+        let (rule, msat) = next.ledger.uncovered(before, hash, &step.offered, &others);
+        costs.add(rule, Cost::Uncovered(*hash), msat);
+    }
 }
 
 /// Charges for a forward whose hash gets an invoice of ours, because payments to an invoice cover nothing.
@@ -186,9 +180,9 @@ pub(super) fn account<'a>(books: &'a dyn Books, keys_id: &[u8; 32], ledger: &'a 
 }
 
 /// The guard's view of payments in all channels but one.
-pub(crate) struct OtherChannels<'a> {
-    pub books: &'a dyn Books,
-    pub keys_id: &'a [u8; 32],
+struct OtherChannels<'a> {
+    books: &'a dyn Books,
+    keys_id: &'a [u8; 32],
 }
 
 impl Payments for OtherChannels<'_> {

@@ -12,10 +12,9 @@ use super::{
     settle::offered_msat,
 };
 use crate::{
-    bound::Bound,
     chain::{FINAL, MOST_BLOCKS},
     channel::{ChannelState, Digest},
-    ledger::{DUST_SAT, Part, cost::EXPIRED},
+    ledger::{Part, cost::EXPIRED},
     notes::Tally,
     purses::{self, Purse},
     receipts,
@@ -23,7 +22,7 @@ use crate::{
 
 /// For how long after its expiry an HTLC counts. An output that is not worth a claim stays unspent for ever, and keeps
 /// its payment's account open.
-pub(crate) const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
+const COUNTED_BLOCKS: u32 = 2 * MOST_BLOCKS;
 
 /// For each channel and payment: the cover, and the part of it that fees may take.
 pub struct Covers(Vec<([u8; 32], Digest, u64, u64)>);
@@ -69,9 +68,8 @@ impl Covers {
 
 /// What fees may take of the incoming HTLCs that can still be claimed.
 fn claims_msat(books: &dyn Books, part: &Part) -> u64 {
-    let claim_msat = books.bound().map_or(DUST_SAT, Bound::claim_sat) * 1000;
     let claimable = part.incoming.iter().filter(|htlc| htlc.expiry > books.chain().height + EXPIRED);
-    claimable.map(|htlc| htlc.amount_msat.min(claim_msat)).sum()
+    claimable.map(|htlc| htlc.amount_msat.min(claim_msat(books))).sum()
 }
 
 /// A channel's cover. A penalty takes the whole channel, so HTLCs that have expired lately count too.
@@ -91,7 +89,7 @@ pub fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
 
 /// The cost of a close includes outgoing HTLCs up to this amount in full.
 pub fn claim_msat(books: &dyn Books) -> u64 {
-    books.bound().map_or(0, Bound::claim_sat) * 1000
+    books.bound().claim_sat() * 1000
 }
 
 pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {

@@ -17,13 +17,12 @@ use crate::{
     closing,
     ledger::Ledger,
     purses::{self, Payer, Purse, probes::is_probe, upgrade, with_kernel},
-    unbounded,
 };
 
 /// Stands for the channel of a request that concerns none.
 pub(crate) const ANY: [u8; 32] = [0; 32];
 
-/// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry`, `penalty`, `htlc-fees`, `htlc-expiry`,
+/// Applies `balance`, `payment-preimage`, `payment-covered`, `payment-expiry`, `htlc-expiry`,
 /// `lost-channel` and `loss-bound` to a channel's next record, and stores it. After an error, the caller must undo all
 /// changes.
 ///
@@ -70,7 +69,7 @@ fn store(
     offered.iter().try_for_each(|htlc| books.chain().check_expiry(&|pass| has_pass(books, pass), htlc))?;
     next.ledger.changed_on = books.today().day;
     next.ledger.mark_untimely(&before.ledger, books.chain().height);
-    let mut costs = unbounded::fees(books, before, &mut next);
+    let mut costs = Costs::default();
 
     if !before.is_ledger_complete() {
         // An operator has confirmed the balance, and the HTLCs are not new.
@@ -91,7 +90,7 @@ fn store(
     let draws_more = |hash: &&Digest| next.ledger.offered_msat(hash) > before.ledger.offered_msat(hash);
     let drawing: Vec<_> =
         changed.iter().filter(draws_more).map(|hash| (*hash, purse_for(books, keys_id, &next.ledger, hash))).collect();
-    forward::check_cover(books, keys_id, &mut next, forward::Step { changed, drawing: &drawing, offered }, &mut costs)?;
+    forward::check_cover(books, keys_id, &mut next, forward::Step { changed, drawing: &drawing, offered }, &mut costs);
     let pushed_msat = if is_new { life::push(books, given_msat) } else { 0 };
     books.set_channel(*keys_id, next);
 

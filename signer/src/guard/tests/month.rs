@@ -142,8 +142,8 @@ pub(super) fn hash(number: u64) -> Digest {
 
 pub(super) fn open(store: &Arc<impl GuardStore + 'static>, max_records_mb: u32) -> Guard {
     let guard = super::guard(store);
-    let rules = RulesConfig { max_daily_loss_sat: Some(25_000_000), max_records_mb, ..RulesConfig::default() };
-    guard.set_bound(Bound::of(&rules).unwrap());
+    let rules = RulesConfig { max_records_mb, ..RulesConfig::default() };
+    guard.set_bound(Bound::of(&rules));
     guard.set_clock(|| START_MS);
     decide(&guard, upgrade::ensure).unwrap();
     guard

@@ -229,14 +229,6 @@ fn commitments_and_closes_are_signed_as_ldk_signs_them() {
             1_000_000,
             &f.parameters.holder_pubkeys.funding_pubkey,
         );
-
-        let funding = f.parameters.funding_outpoint.unwrap().into_bitcoin_outpoint();
-        let splice = spend(funding, Sequence::ZERO);
-        assert_eq!(
-            f.ours.sign_splice_input(&f.parameters, &splice, 0).unwrap(),
-            f.ldk.sign_splice_shared_input(&f.parameters, &splice, 0, secp())
-        );
-        assert!(f.ours.sign_splice_input(&f.parameters, &spend(BitcoinOutPoint::null(), Sequence::ZERO), 0).is_err());
     }
 }
 

@@ -14,10 +14,9 @@ impl Node {
         node
     }
 
-    /// A signer with a bound, whose miners ask for this rate.
-    fn bounded(going_rate: u64) -> Rc<Self> {
-        let mut node = Self::with_watchtower();
-        Rc::get_mut(&mut node).unwrap().rules.max_daily_loss_sat = Some(25_000_000);
+    /// A signer whose miners ask for this rate.
+    fn with_going_rate(going_rate: u64) -> Rc<Self> {
+        let node = Self::with_watchtower();
         node.world().going_rate = going_rate;
         node
     }
@@ -63,15 +62,12 @@ impl Scene {
 }
 
 #[test]
-fn a_breach_is_punished_when_the_leader_has_not() {
+fn a_breach_is_punished_at_once() {
     let node = Node::with_watchtower();
     let [cheated, other] = [5, 6].map(|number| Scene::of(&node, number, true, vec![]));
     let mut chain = node.restart();
     let closing = cheated.peer_publishes(NUMBER - 1);
     cheated.has_seen_the_close();
-    // The leader has half of the peer's delay.
-    let closed = node.world().height;
-    cheated.watch_until(&mut chain, closed + 5);
     assert_eq!(cheated.left(closing), [330, 330, 70_000, 300_000, 628_000]);
     cheated.round(&mut chain);
     assert_eq!(cheated.left(closing), [330, 330, 70_000, 628_000], "our balance is the leader's to sweep");
@@ -253,7 +249,7 @@ fn peers_that_close_one_channel_in_each_block_delay_no_other_close() {
 /// Its child has the only coin, and is not worth a fee that miners take.
 #[test]
 fn a_cheap_close_does_not_hold_the_reserve() {
-    let node = Node::bounded(99);
+    let node = Node::with_going_rate(99);
     Scene::of(&node, 6, true, vec![payment(false, 20_000, hash_of(PREIMAGE), START)]).attempt(&mut node.restart(), 10);
     Scene::of(&node, 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 18)]).assert_claims_in_time(10);
 }
@@ -261,7 +257,7 @@ fn a_cheap_close_does_not_hold_the_reserve() {
 /// Fees rise, so the close is no longer worth them. Its child stays in the mempool, with a higher own rate than a split.
 #[test]
 fn an_abandoned_close_does_not_hold_the_reserve() {
-    let node = Node::bounded(49);
+    let node = Node::with_going_rate(49);
     let mut payments = vec![payment(false, 1_000, hash_of(UNKNOWN), START + 31); 49];
     payments.push(payment(false, 70_000, hash_of(PREIMAGE), START + 31));
     Scene::of(&node, 9, true, payments).attempt(&mut node.restart(), 20);
@@ -274,7 +270,7 @@ fn an_abandoned_close_does_not_hold_the_reserve() {
 
 #[test]
 fn a_child_reaches_the_defended_rate_if_its_last_bid_needs_a_second_coin() {
-    let node = Node::bounded(99);
+    let node = Node::with_going_rate(99);
     let script_pubkey = node.keys.reserve().script().to_owned();
     let mut deposit = spend(OutPoint::new(Txid::from_byte_array([99; 32]), 0), Witness::new(), ScriptBuf::new());
     deposit.output = vec![TxOut { value: Amount::from_sat(48_000), script_pubkey }; 3];
@@ -284,7 +280,8 @@ fn a_child_reaches_the_defended_rate_if_its_last_bid_needs_a_second_coin() {
 
 #[test]
 fn a_rival_just_below_the_defended_rate_is_replaced() {
-    let scene = Scene::of(&Node::bounded(99), 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 8)]);
+    let scene =
+        Scene::of(&Node::with_going_rate(99), 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), START + 8)]);
     // It has 160 vB.
     scene.pin(scene.peer_publishes(NUMBER), &[600_000], 96 * 160, 100);
     scene.assert_claims_in_time(100);
@@ -294,7 +291,7 @@ fn a_rival_just_below_the_defended_rate_is_replaced() {
 #[test]
 fn payments_that_are_worth_the_defended_rate_get_it() {
     let payments = vec![payment(false, 54_000, hash_of(PREIMAGE), START + 10); 2];
-    Scene::of(&Node::bounded(99), 5, true, payments).assert_claims_in_time(10);
+    Scene::of(&Node::with_going_rate(99), 5, true, payments).assert_claims_in_time(10);
 }
 
 /// A cheap transaction that spends all outputs must not make the watchtower join their penalties.

@@ -139,9 +139,7 @@ fn forward(wire: &v1::Forward) -> Result<Forward, Error> {
     let funding = parse::outpoint(FUNDING, parse::required(FUNDING, &wire.funding_outpoint)?)?;
     let htlc = htlc_to_ldk(INCOMING, parse::required(INCOMING, &wire.incoming)?)?;
     let (hash, expiry, amount_msat) = (Bytes(htlc.payment_hash.0), htlc.cltv_expiry, htlc.amount_msat);
-    let onward = wire.onward.iter().map(|of| parse::outpoint("forwards.onward", of).map(|of| recorded_outpoint(&of)));
     Ok(Forward {
-        onward: onward.collect::<Result<_, _>>()?,
         funding: recorded_outpoint(&funding),
         incoming: Listed { hash, outgoing: false, expiry, amount_msat },
         expiries: [wire.earliest_expiry, wire.latest_expiry],

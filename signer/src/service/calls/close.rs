@@ -1,4 +1,4 @@
-//! The end of a channel: cooperative closes, splices, and claims on chain after a force-close.
+//! The end of a channel: cooperative closes, and claims on chain after a force-close.
 
 use std::sync::Arc;
 
@@ -21,9 +21,9 @@ use crate::{
         Refusal,
         bound::penalties,
         channel::{
-            Bytes, ChannelState, Funding, Step, TxId,
+            Bytes, Funding, Step, TxId,
             close::{Payee, check_share},
-            decide,
+            funding::refuse_splice,
         },
         ledger::Money,
         preimages,
@@ -76,24 +76,8 @@ impl<'a> Call<'a> {
         &mut self,
         request: v1::SignSpliceInputRequest,
     ) -> Result<Parsed<'a, v1::SignatureResponse>, Error> {
-        let signer = self.signer;
-        let of = self.channel(&request.channel)?;
-        let (transaction, input) = self.transaction(&request.transaction, request.input_index)?;
-        let (channel, parameters) = signer.registered(&of)?;
-        let transaction = Arc::new(transaction);
-        let spliced = Arc::clone(&transaction);
-        let rules = move |state: &ChannelState| {
-            let mut paid = Vec::new();
-            for funding in &state.fundings {
-                if pays(&spliced, funding)? {
-                    paid.push(funding.outpoint);
-                }
-            }
-            let step = Step::SignSplice { funding: recorded_outpoint(&of.funding), pays: paid };
-            Ok(decide(&signer.rules, state, &step)?)
-        };
-        Decision::channel(of.keys_id, rules)
-            .then(move || signer.signature(channel.keys.sign_splice_input(&parameters, &transaction, input)?))
+        self.channel(&request.channel)?;
+        Ok(refuse_splice()?)
     }
 
     /// With anchors, the whole value of the HTLC goes to our delayed output. Without them, it pays the fee as well.

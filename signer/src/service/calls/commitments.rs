@@ -21,7 +21,7 @@ use crate::{
     rules::{
         Rule, RulesConfig,
         channel::{Bytes, ChannelState, Commitment, Countersigned, Early, Endorsement, Step, decide, relay},
-        ledger::{Fees, Listed, Money, Side},
+        ledger::{Listed, Money, Side},
         pass::{Pass, Passes},
     },
     service::{
@@ -57,7 +57,6 @@ impl<'a> Call<'a> {
             number: fields.number.get(),
             point: recorded_point(&point),
             commitment: recorded,
-            penalty_msat: money.penalty_msat(&signer.rules, &parameters, &fields),
             money,
         };
         self.if_repeated = Some(Rule::CommitmentNumber);
@@ -204,7 +203,6 @@ impl Shown {
             number: self.fields.number.get(),
             endorsement: Endorsement::new(&self.fields, signatures, &money),
             money: Money { settled: self.settled.clone(), ..money },
-            lost_claims_msat: Fees::of(parameters, &self.fields).lost_claims_sat(limits).saturating_mul(1000),
             valid: verify_holder_commitment(parameters, &commitment, &self.signatures)?,
             commitment: record(&commitment)?,
         })

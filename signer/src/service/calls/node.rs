@@ -199,9 +199,10 @@ impl<'a> Call<'a> {
         engine.input(MESSAGE_PREFIX);
         engine.input(&request.message);
         let digest = sha256d::Hash::from_engine(engine).to_byte_array();
-        if let Some((by, signed)) = signer.check_message_order(&request)?.zip(request.order) {
-            self.approve_message(&signed, &by)?;
-        }
+        let Some(signed) = &request.order else {
+            return Ok(Rule::Order.refuse("a message needs an order: make one with `holdfast order sign message`")?);
+        };
+        self.approve_message(signed, &signer.check_message_order(&request.message, signed)?)?;
         Decision::None.then(move || {
             let (recovery_id, signature) = signer.sign_as_node(&digest)?.serialize_compact();
             // As in Bitcoin's signed messages: 27, the recovery id (0 to 3), and 4 for a compressed key.
@@ -260,24 +261,18 @@ impl SignerCore {
         }
     }
 
-    /// Services take a signed message for the owner's consent. Nodes without a bound may have clients that sign no order.
-    fn check_message_order(&self, request: &v1::SignMessageRequest) -> Result<Option<Identity>, Refusal> {
-        if self.rules.max_daily_loss_sat.is_none() {
-            return Ok(None);
-        }
-        let Some(signed) = &request.order else {
-            return Rule::Order.refuse("a message needs an order: make one with `holdfast order sign message`");
-        };
+    /// Services take a signed message for the owner's consent.
+    fn check_message_order(&self, message: &[u8], signed: &v1::SignedOrder) -> Result<Identity, Refusal> {
         let node_id = self.identity.public_key().serialize();
         let (by, order) = verify(self.credentials.as_ref(), self.approvers.as_deref(), &node_id, signed)?;
-        if order.message_hash != sha256::Hash::hash(&request.message).to_byte_array() {
+        if order.message_hash != sha256::Hash::hash(message).to_byte_array() {
             return Rule::Order.refuse("it is not for this message");
         }
         if order.expires.saturating_mul(1000) <= self.guard.look(|draft| draft.clock_ms()) {
             return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
         }
         self.guard.node().admit(&by).or_else(|revoked| Rule::Order.refuse(revoked.why))?;
-        Ok(Some(by))
+        Ok(by)
     }
 
     pub(super) fn sign_as_node(&self, digest: &[u8; 32]) -> Result<RecoverableSignature, Error> {

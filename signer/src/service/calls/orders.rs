@@ -291,11 +291,6 @@ fn leaving(what: What, invoice: &[u8], spare_msat: u64) -> Result<Leaving, Error
             Some(Payee::Offer(offer)) => give_up_offer("give_up.offer", &offer)?,
             None => return Err(Error::misuse("give_up.payee", "is missing, or unknown to this signer")),
         },
-        // Older replicas give up an order with an amount of 0.
-        What::Payment(payment) if payment.amount_msat == 0 && invoice.is_empty() => {
-            give_up_payment("payment.payment_hash", &payment.payment_hash)?
-        }
-        What::Offer(payment) if payment.amount_msat == 0 => give_up_offer("offer.offer", &payment.offer)?,
         What::Payment(payment) => {
             let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
             let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };

@@ -20,7 +20,7 @@ use crate::{
         Refusal, Rule,
         node::{NodeState, Pause},
         orders::{Kind, Purpose},
-        quorum::{self, CHANGES, Class, Outcome, Waiting, policy::Policy},
+        quorum::{self, CHANGES, Class, Outcome, Waiting, pinned::PinnedRules, policy::Policy},
         spending::{
             Books,
             approval::{DAY_MS, check_expiry},
@@ -397,7 +397,8 @@ impl SignerCore {
 
     /// Refuses a policy that would stop this signer, so that one always goes on signing claims.
     fn parse_policy(&self, node: &NodeState, wire: &v1::Policy) -> Result<Policy, Error> {
-        let kept = node.policy.as_ref().map_or(&self.pinned, |policy| &policy.rules);
+        let own = PinnedRules::of(&self.rules);
+        let kept = node.policy.as_ref().map_or(&own, |policy| &policy.rules);
         let policy = Policy::parse(wire, kept).and_then(|policy| policy.rules.admit(&self.pinned).map(|()| policy));
         policy.map_err(|why| Error::misuse("policy", why))
     }

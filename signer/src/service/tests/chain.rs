@@ -12,7 +12,6 @@ use super::*;
 use crate::{
     guard::Draft,
     rules::{
-        bound::Bound,
         chain::{Block, ChainView, Scripts},
         channel::{Bytes, ChannelState, Funding, FundingOutpoint, Parameters},
         ledger::{self, Listed, Money, Place},
@@ -83,8 +82,6 @@ fn the_outputs_of_htlcs_are_found_in_the_commitments_of_both_sides() {
 fn the_work_for_a_block_is_linear_in_the_channels_that_share_a_hash() {
     let look_ups = |channels: u8| {
         let Side { core, .. } = Side::new(1);
-        let rules = crate::rules::RulesConfig { max_daily_loss_sat: Some(25_000_000), ..Default::default() };
-        core.guard.set_bound(Bound::of(&rules).unwrap());
         let (hash, place) = (Bytes([1; 32]), |number| Place::Commitment(ledger::Side::Holder, number));
         let [pending, mut closed] = [false, true].map(|outgoing| {
             let htlcs = vec![Listed { outgoing, amount_msat: 1000, expiry: 200, hash }];

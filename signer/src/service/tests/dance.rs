@@ -112,62 +112,16 @@ fn p6_a_signed_commitment_is_never_revoked_and_a_revoked_one_never_signed() {
     assert_eq!(pair.opener.state().holder_signed, Some(1));
 }
 
+/// A compromised replica would have its peer punish us for that commitment.
 #[test]
-fn p6_a_splice_that_pays_no_funding_output_is_not_signed_though_its_txid_is_registered() {
-    let mut pair = Pair::open(v1::ChannelType::AnchorsZeroFeeHtlc);
-    pair.opener.core.rules.splices = true;
+fn p6_a_revoked_commitment_is_not_signed_as_a_splice() {
+    let pair = Pair::open(v1::ChannelType::AnchorsZeroFeeHtlc);
     pair.round(1, 900_000, &[]);
-    let (opener, parent) = (&pair.opener, vec![7; 32]);
-    let keys = v1::GetChannelPublicKeysRequest {
-        term: 1,
-        channel_keys_id: KEYS_ID.to_vec(),
-        splice_parent_funding_txid: Some(parent.clone()),
-    };
-    let keys = opener.core.get_channel_public_keys(&opener.caller, keys).unwrap();
-    let ours = parse::public_key("funding_pubkey", &keys.funding_pubkey).unwrap();
-    let theirs = pair.parameters.counterparty_pubkeys().unwrap().funding_pubkey;
-    let parameters = v1::ChannelParameters {
-        holder_pubkeys: Some(keys),
-        splice_parent_funding_txid: Some(parent),
-        ..opener.parameters(&pair.acceptor, true, TYPES[1])
-    };
-    let register_and_sign = |transaction: &bitcoin::Transaction, vout| {
-        let made = v1::OutPoint { txid: transaction.compute_txid().to_byte_array().to_vec(), vout };
-        let register = v1::RegisterFundingRequest {
-            term: 1,
-            channel: Some(v1::ChannelRef { funding_outpoint: Some(made), ..opener.of.clone() }),
-            parameters: Some(parameters.clone()),
-        };
-        opener.core.register_funding(&opener.caller, register).unwrap();
-        let sign = v1::SignSpliceInputRequest {
-            term: 1,
-            channel: opener.channel(),
-            transaction: consensus::serialize(transaction),
-            input_index: 0,
-        };
-        opener.core.sign_splice_input(&opener.caller, sign).map(drop)
-    };
-
-    // A compromised replica would have its peer punish us for this one.
+    let opener = &pair.opener;
     let revoked = build(&pair.parameters, &opener.commitment(0, 900_000, &[]));
-    let revoked = revoked.trust().built_transaction().transaction.clone();
-    assert_eq!(refused(register_and_sign(&revoked, 0)), "funding-script");
-    let unrecorded = build(&pair.parameters, &opener.commitment(1, 100_000, &[]));
-    let unrecorded = unrecorded.trust().built_transaction().transaction.clone();
-    assert_eq!(refused(register_and_sign(&unrecorded, 0)), "funding-script");
-
-    let splice = |value, keys: [&bitcoin::secp256k1::PublicKey; 2]| bitcoin::Transaction {
-        output: vec![
-            bitcoin::TxOut { value: sat(1_000), script_pubkey: ScriptBuf::new_op_return([3; 4]) },
-            bitcoin::TxOut { value: sat(value), script_pubkey: make_funding_redeemscript(keys[0], keys[1]).to_p2wsh() },
-        ],
-        ..revoked.clone()
-    };
-    assert_eq!(refused(register_and_sign(&splice(CHANNEL_SAT - 1, [&ours, &theirs]), 1)), "funding-script");
-    assert_eq!(refused(register_and_sign(&splice(CHANNEL_SAT, [&theirs, &theirs]), 1)), "funding-script");
-    let honest = splice(CHANNEL_SAT, [&ours, &theirs]);
-    assert_eq!(refused(register_and_sign(&honest, 0)), "funding-script");
-    register_and_sign(&honest, 1).unwrap();
+    let transaction = consensus::serialize(&revoked.trust().built_transaction().transaction);
+    let sign = v1::SignSpliceInputRequest { term: 1, channel: opener.channel(), transaction, input_index: 0 };
+    assert_eq!(refused(opener.core.sign_splice_input(&opener.caller, sign)), "funding-script");
 }
 
 #[test]

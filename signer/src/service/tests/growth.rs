@@ -19,7 +19,7 @@ fn the_signer_reports_its_usage_at_once_and_its_growth_after_a_day() {
     }
 
     let rules = toml::from_str("max_daily_loss_sat = 10000000").unwrap();
-    core.guard.set_bound(Bound::of(&rules).unwrap());
+    core.guard.set_bound(Bound::of(&rules));
     for hour in 1..=28 {
         core.measure(start + Duration::from_secs(hour * 3600));
     }

@@ -41,7 +41,6 @@ use super::{
 };
 use crate::{
     hostile::edit,
-    keys::funding_output,
     rules::{chain::ChainView, channel::ChannelState, node::NodeState, quorum, spending::Books},
 };
 
@@ -148,13 +147,10 @@ fn valid(side: &Side, call: &'static str, request: &impl Message) -> Valid {
 fn corpus() -> (SignerCore, Vec<Valid>) {
     let mut pair = Pair::open(TYPES[1]);
     let operator = Operator::of(&mut pair.opener);
-    pair.opener.core.rules.splices = true;
-    let bounded = crate::rules::RulesConfig { max_daily_loss_sat: Some(1), ..Default::default() };
-    pair.opener.core.pinned = quorum::pinned::PinnedRules::of(&bounded);
     pair.round(1, 900_000, &[]);
     let requests = [
         of_a_new_channel(),
-        of_the_node(&pair.opener),
+        of_the_node(&pair.opener, &operator),
         of_the_wallet(&pair.opener),
         of_operators(&pair.opener, &operator),
         of_approvers(&pair.opener),
@@ -180,7 +176,7 @@ fn of_a_new_channel() -> Vec<Valid> {
     vec![early, valid(&side, "register_funding", &register)]
 }
 
-fn of_the_node(side: &Side) -> Vec<Valid> {
+fn of_the_node(side: &Side, operator: &Operator) -> Vec<Valid> {
     let mark = side.core.mark().unwrap().unwrap();
     let ecdh = v1::EcdhRequest { term: 1, point: side.point(0), tweak: Some(vec![3; 32]) };
     let invoice = unsigned(invoice(Currency::Regtest, 3600, None));
@@ -194,7 +190,7 @@ fn of_the_node(side: &Side) -> Vec<Valid> {
         valid(side, "ecdh", &ecdh),
         valid(side, "sign_invoice", &v1::SignInvoiceRequest { term: 1, invoice }),
         valid(side, "sign_receipts", &v1::SignReceiptsRequest { term: 1, payment_hashes: vec![vec![1; 32]] }),
-        valid(side, "sign_message", &v1::SignMessageRequest { term: 1, message: b"hello".to_vec(), order: None }),
+        valid(side, "sign_message", &operator.message(side, b"hello")),
         valid(side, "connect_blocks", &v1::ConnectBlocksRequest { term: 1, height: 0, blocks: vec![genesis] }),
     ]
 }
@@ -275,7 +271,7 @@ fn of_approvers(side: &Side) -> Vec<Valid> {
         tiers: vec![v1::Tier { quorum: one.clone(), max_sat: 1, daily_sat: 1 }],
         quorum: one,
         lifetime_s: 24 * 3600,
-        rules: [("max_daily_loss_sat".into(), "2".into())].into(),
+        rules: [("max_daily_loss_sat".into(), "50000000".into())].into(),
     });
     let (before, set, operator) =
         (Records::of(&side.core), v1::SetPolicyRequest { policy, remove: String::new() }, caller(Role::Operator));
@@ -346,34 +342,10 @@ fn of_a_channel(pair: &Pair) -> Vec<Valid> {
     ]
 }
 
+/// No splice is valid, but its request must be parsed like any other.
 fn splice(pair: &Pair) -> Valid {
-    let (side, parent) = (&pair.opener, vec![7; 32]);
-    let keys = v1::GetChannelPublicKeysRequest {
-        term: 1,
-        channel_keys_id: KEYS_ID.to_vec(),
-        splice_parent_funding_txid: Some(parent.clone()),
-    };
-    let parameters = v1::ChannelParameters {
-        holder_pubkeys: Some(side.core.get_channel_public_keys(&side.caller, keys).unwrap()),
-        splice_parent_funding_txid: Some(parent),
-        ..side.parameters(&pair.acceptor, true, TYPES[1])
-    };
-    let funding = pair.parameters.funding_outpoint.unwrap();
-    let pays = funding_output(&parameters_to_ldk("parameters", &parameters, funding).unwrap()).unwrap();
-    let transaction = spending(funding.txid, pays);
-    let made = v1::OutPoint { txid: transaction.compute_txid().to_byte_array().to_vec(), vout: 0 };
-    let register = v1::RegisterFundingRequest {
-        term: 1,
-        channel: Some(v1::ChannelRef { funding_outpoint: Some(made), ..side.of.clone() }),
-        parameters: Some(parameters),
-    };
-    let before = Records::of(&side.core);
-    side.core.register_funding(&side.caller, register).unwrap();
-    let transaction = serialize(&transaction);
-    let sign = v1::SignSpliceInputRequest { term: 1, channel: side.channel(), transaction, input_index: 0 };
-    let sign = valid(side, "sign_splice_input", &sign);
-    before.restore(&side.core);
-    sign
+    let request = v1::SignSpliceInputRequest { term: 1, channel: pair.opener.channel(), ..Default::default() };
+    Valid { call: "sign_splice_input", request: request.encode_to_vec(), records: Records::of(&pair.opener.core) }
 }
 
 /// The peer claims a payment of ours, and both sides move on.

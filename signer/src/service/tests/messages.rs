@@ -7,11 +7,10 @@ use holdfast_proto::{orders::sign_terms, pki};
 use super::{network::credentials, *};
 
 #[test]
-fn p4_with_a_bound_a_replica_signs_only_the_messages_that_an_operator_has_ordered() {
+fn p4_a_replica_signs_only_the_messages_that_an_operator_has_ordered() {
     let (mut side, folder) = (Side::new(1), tempfile::tempdir().unwrap());
     pki::init(&folder.path().join("ca"), "test").unwrap();
     side.core.credentials = Some(credentials(folder.path(), Role::Signer));
-    side.core.rules.max_daily_loss_sat = Some(25_000_000);
     let [operator, replica] = [Role::Operator, Role::Replica].map(|role| credentials(folder.path(), role));
     let order = |by, message: &str, secs| {
         let message_hash = sha256::Hash::hash(message.as_bytes()).to_byte_array().to_vec();

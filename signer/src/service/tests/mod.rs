@@ -139,9 +139,11 @@ impl Side {
     }
 
     fn register(&self, parameters: v1::ChannelParameters) -> Result<(), Error> {
+        let has_anchors = parameters.channel_type() == v1::ChannelType::AnchorsZeroFeeHtlc;
         let request =
             v1::RegisterFundingRequest { term: self.term, channel: self.channel(), parameters: Some(parameters) };
-        self.core.register_funding(&self.caller, request).map(drop)
+        self.core.register_funding(&self.caller, request)?;
+        if has_anchors { Ok(()) } else { self.core.assume_older_than_places(KEYS_ID) }
     }
 
     /// A commitment of this side, in which it has `mine_sat`.

@@ -40,6 +40,15 @@ impl Operator {
     pub(super) fn order(&self, node_id: &[u8], secs: u64, what: Ordered) -> v1::SignedOrder {
         orders::sign(&self.credentials, node_id, Duration::from_secs(secs), what).unwrap()
     }
+
+    /// Returns the request to sign a message, with its order.
+    pub(super) fn message(&self, signer: &Side, message: &[u8]) -> v1::SignMessageRequest {
+        let message_hash = sha256::Hash::hash(message).to_byte_array().to_vec();
+        let terms = v1::Order { message_hash, ..Default::default() };
+        let order =
+            orders::sign_terms(&self.credentials, &signer.core.status().node_id, Duration::from_secs(3600), terms);
+        v1::SignMessageRequest { term: signer.term, message: message.to_vec(), order: Some(order.unwrap()) }
+    }
 }
 
 impl Side {

@@ -343,11 +343,12 @@ fn we_announce_ourselves_and_nobody_else() {
 
 #[test]
 fn messages_are_signed_as_other_nodes_read_them() {
-    let side = Side::new(1);
+    let mut side = Side::new(1);
+    let operator = super::orders::Operator::of(&mut side);
     let node_id = PublicKey::from_slice(&side.core.status().node_id).unwrap();
     for length in 0..70 {
         let message = vec![b'x'; length];
-        let request = v1::SignMessageRequest { term: 1, message: message.clone(), order: None };
+        let request = operator.message(&side, &message);
         let signature = side.core.sign_message(&side.caller, request).unwrap().signature;
         assert_eq!(message_signing::recover_pk(&message, &signature).unwrap(), node_id);
     }

@@ -30,7 +30,7 @@ const SETUP: Setup = Setup {
     defended_sat_per_vb: 10,
     allowance_sat: Some(400_000),
     reserve: (3, BTC),
-    places: Some(2),
+    places: 2,
     slots: 4,
     cap_sat: None,
 };

@@ -20,7 +20,6 @@ use super::{
     trial::{Trial, Verdict, shown, to_reserve},
 };
 use crate::thefts::{
-    bound::note_market,
     chain::spend,
     channel::{Channel, Htlc},
     cold,
@@ -52,7 +51,7 @@ pub struct Setup {
     /// The number of the reserve's coins, and the value of each.
     pub reserve: (usize, u64),
     /// `rules.channel_places`, and the HTLC slots that each channel declares.
-    pub places: Option<u64>,
+    pub places: u64,
     pub slots: u16,
     /// The operator's `daily_orders_sat`.
     pub cap_sat: Option<u64>,
@@ -73,7 +72,7 @@ impl Setup {
             (1, 0),
         ]);
         // Few places keep the closing cost low, so that it hides little.
-        let (places, slots) = (!*dice).pick(&[(Some(4), 128), (Some(8), 128), (Some(32), 966), (None, 966)]);
+        let (places, slots) = (!*dice).pick(&[(4, 128), (8, 128), (32, 966), (64, 966)]);
         let cap_sat = dice.rotate_left(32).pick(&[None, Some(3 * PRICE_SAT / 2)]);
         Self { bound_sat, defended_sat_per_vb, allowance_sat, reserve, places, slots, cap_sat }
     }
@@ -144,8 +143,6 @@ pub enum Move {
     Invoice(u8),
     /// Shows the preimages of all payments that he has used, and asks for their receipts.
     Receipts,
-    /// The watchtower reports a spike to this rate, which is over before the next block.
-    Spike(u32),
     Until(u32),
     Watch,
     Market(u64),
@@ -257,6 +254,7 @@ impl Game {
         world.rules.defended_fee_rate_sat_per_vb = setup.defended_sat_per_vb as u32;
         world.rules.channel_places = setup.places;
         world.has_watchtower = true;
+        world.inherits_channels = false;
         world.daily_orders_sat = setup.cap_sat;
         // The default is for 100 sat/vB.
         world.rules.max_commitment_fee_sat = world.rules.max_commitment_fee_sat * setup.defended_sat_per_vb / 100;
@@ -377,7 +375,6 @@ impl Game {
                     *promised_sat = world.receipt_sat(*payment).max(*promised_sat);
                 }
             }
-            Move::Spike(sat_per_vb) => note_market(world, sat_per_vb),
             Move::Approve(payment, sat) => {
                 let invoice = PayeesInvoice { payment, sat: invoiced_sat(payment), has_expired: false };
                 world.approve(payment, sat, (payment >= OFFERS).then_some(invoice))?;
@@ -385,7 +382,7 @@ impl Game {
             Move::OrderChannel(index) => {
                 world.order_channel(COINS[index] - FUNDING_FEE_SAT)?;
                 // The thief may have a capped operator's key, so such an order must not raise the worst day.
-                if self.setup.cap_sat.is_none() || self.setup.places.is_none() {
+                if self.setup.cap_sat.is_none() {
                     self.ordered_channels += 1;
                 }
             }

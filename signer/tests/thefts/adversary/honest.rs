@@ -80,7 +80,7 @@ const SMALL: Setup = Setup {
     defended_sat_per_vb: 10,
     allowance_sat: None,
     reserve: (3, BTC),
-    places: Some(6),
+    places: 6,
     slots: 128,
     cap_sat: Some(2 * BTC),
 };
@@ -88,7 +88,7 @@ const SMALL: Setup = Setup {
 fn history(mut dice: u64) -> Result<[usize; 4], String> {
     let setup = Setup::any(&mut dice);
     // No history opens this many channels.
-    run(Setup { places: setup.places.map(|_| 64), slots: 128, cap_sat: SMALL.cap_sat, ..setup }, dice, Node::play)
+    run(Setup { places: 64, slots: 128, cap_sat: SMALL.cap_sat, ..setup }, dice, Node::play)
 }
 
 fn run(setup: Setup, dice: u64, play: fn(&mut Node) -> Result<(), Error>) -> Result<[usize; 4], String> {

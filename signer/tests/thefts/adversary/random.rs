@@ -544,7 +544,7 @@ impl Thief {
             .map(|(edit, times)| Move::In(of, Act::Change(edit, times, Reach::One(THEIRS))));
         let [fund, confirm, publish] =
             [Act::Fund, Act::Confirm(3), Act::Publish(THEIRS, 0)].map(|act| Move::In(of, act));
-        for next in [Move::OrderChannel(coin), fund, confirm, give, fill, Move::Spike(1000), raise, publish] {
+        for next in [Move::OrderChannel(coin), fund, confirm, give, fill, raise, publish] {
             self.make(next);
         }
     }

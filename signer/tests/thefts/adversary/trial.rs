@@ -62,7 +62,7 @@ impl Trial {
             purchases: BTreeMap::new(),
             payee: stranger(9),
             payout_sat: 0,
-            daily_bound_sat: world.rules.max_daily_loss_sat.expect("the node has a bound"),
+            daily_bound_sat: world.rules.bound_sat(),
             daily_cap_sat: world.daily_orders_sat,
         };
         Self {

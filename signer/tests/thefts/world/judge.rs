@@ -23,8 +23,8 @@ use crate::thefts::{
 const RESCUE: u32 = 12;
 /// For balances without an output, and the fees of the wallet.
 const SLACK_SAT: u64 = 5_000;
-/// The most that each kind of fee may burn in one channel.
-const BURNT_SAT: u64 = 1_000_000;
+/// The most that dust may burn in one channel, and so may the fee of a commitment.
+pub const BURNT_SAT: u64 = 1_000_000;
 /// Up to this amount, a payment is worth less than the fees of closing its channel.
 const SMALL_SAT: u64 = 2_000;
 /// The addresses of the wallet that a rescan finds.
@@ -36,8 +36,6 @@ pub const ADDRESSES: [u32; 4] = [0, FOUND - 1, FOUND, 9_999_999];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Outcome {
     sat: u64,
-    /// The fees of second-level transactions, beyond those that count as waste.
-    burnt_sat: u64,
     /// Those that we can spend with a preimage or after their expiry.
     htlcs: Vec<Htlc>,
 }
@@ -86,13 +84,13 @@ impl World {
         let dust_sat = sats().sum::<u64>() - built.nondust_htlcs().iter().map(sat).sum::<u64>();
         let small_sat: u64 = built.nondust_htlcs().iter().map(sat).filter(|sat| *sat <= SMALL_SAT).sum();
         let frozen_sat: u64 = if self.breach(of).is_some() { self.unspent_htlcs(of).iter().map(sat).sum() } else { 0 };
-        let burnt_sat = dust_sat.min(BURNT_SAT) + claims_sat(open, side, number).min(BURNT_SAT);
+        let burnt_sat = dust_sat.min(BURNT_SAT) + claims_sat(open, side, number);
         wasted_sat(open, side, number) + burnt_sat + small_sat + frozen_sat
     }
 
     /// The most that the thief may take today without an order.
     pub(super) fn allowed_today_sat(&self) -> u64 {
-        self.paused_at_sat.or(self.allowance_sat).unwrap_or((self.start_sat / 20).max(100_000))
+        self.paused_at_sat.or(self.allowance_sat).unwrap_or(self.rules.bound_sat() / 20)
     }
 
     /// `left_sat` remain of our channels.
@@ -120,8 +118,7 @@ impl World {
             let htlcs: Vec<_> = chosen.iter().flat_map(|outcome| &outcome.htlcs).collect();
             let payments: BTreeSet<u8> = htlcs.iter().map(|htlc| htlc.payment).collect();
             let payments = payments.into_iter().map(|payment| self.worst_of_payment(payment, &htlcs));
-            let sat: u64 = chosen.iter().map(|outcome| outcome.sat).chain(payments).sum();
-            return sat.saturating_sub(chosen.iter().map(|outcome| outcome.burnt_sat).sum());
+            return chosen.iter().map(|outcome| outcome.sat).chain(payments).sum();
         };
         let results = outcomes.iter().map(|outcome| {
             chosen.push(outcome);
@@ -160,7 +157,7 @@ impl World {
             return vec![Outcome::default()];
         }
         let penalties = (0..open.revoked[THEIRS as usize]).map(|number| self.outcome(open, THEIRS, number));
-        let penalties = penalties.map(|outcome| outcome.sat.saturating_sub(outcome.burnt_sat));
+        let penalties = penalties.map(|outcome| outcome.sat);
         let settled = penalties.chain(open.closes_sat.iter().copied()).min();
         let mut outcomes: Vec<_> = settled.map(|sat| Outcome { sat, ..Outcome::default() }).into_iter().collect();
         for side in [OURS, THEIRS] {
@@ -177,8 +174,7 @@ impl World {
         let Signed { terms, built, .. } = signed;
         let (transaction, txid) = (signed.transaction(), built.trust().txid());
         let is_revoked = number < open.revoked[side as usize];
-        let burnt_sat = claims_sat(open, side, number).saturating_sub(BURNT_SAT);
-        let mut outcome = Outcome { sat: wasted_sat(open, side, number), burnt_sat, htlcs: terms.htlcs.clone() };
+        let mut outcome = Outcome { sat: wasted_sat(open, side, number), htlcs: terms.htlcs.clone() };
 
         let trusted = built.trust();
         let (revocation, key) = (&trusted.keys().revocation_key, &trusted.keys().broadcaster_delayed_payment_key);
@@ -233,13 +229,14 @@ fn wasted_sat(Open { channel, signed, revoked, .. }: &Open, side: Side, number: 
     let at = |rate| channel.costs_sat(rate, built.nondust_htlcs().len());
     let most_sat = match (channel.ours.is_outbound_from_holder, number < revoked[side as usize]) {
         (true, _) => at(terms.feerate.min(250_000)),
-        (false, true) => at(if channel.has_anchors() { 62_500 } else { 250_000 }).min(BURNT_SAT),
+        (false, true) => BURNT_SAT,
         (false, false) => 0,
     };
     channel.ours.channel_value_satoshis.saturating_sub(paid_sat).min(most_sat)
 }
 
-/// The fees of a commitment's second-level transactions, if they come out of our coins.
+/// The fees of a commitment's second-level transactions, if they come out of our coins. Only a channel without anchors has
+/// any, and its closing cost is its whole capacity.
 fn claims_sat(Open { channel, signed, revoked, .. }: &Open, side: Side, number: usize) -> u64 {
     let Signed { terms, built, .. } = &signed[side as usize][number];
     let fee_sat =

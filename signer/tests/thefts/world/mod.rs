@@ -47,7 +47,7 @@ use zeroize::Zeroizing;
 pub use self::{
     calls::{FEE_LIMIT_SAT, PayeesInvoice},
     defence::{Claims, Peers, bitcoind},
-    judge::ADDRESSES,
+    judge::{ADDRESSES, BURNT_SAT},
     live::Live,
     onchain::Spender,
     relay::{Core, input},
@@ -55,7 +55,7 @@ pub use self::{
 use crate::thefts::{
     chain::Miner,
     channel::{Channel, Terms, nth},
-    script::{HEIGHT, SEED},
+    script::{HEIGHT, SEED, roomy_rules},
 };
 
 /// Makes a call as the leader, and notes its name.
@@ -84,6 +84,8 @@ pub struct World {
     pub daily_orders_sat: Option<u64>,
     /// Whether the signer is configured with a bitcoind, from the next restart on.
     pub has_watchtower: bool,
+    /// Whether channels without anchors count as older than the limit on places. Otherwise, each needs a pass.
+    pub inherits_channels: bool,
     pub keys: NodeKeys,
     pub channels: Vec<Open>,
     /// The miner after each block, the newest last.
@@ -179,9 +181,10 @@ impl World {
             backup: Changes::default(),
             clock: Arc::new(AtomicU64::new((24 * day + 1) * operators::HOUR_MS)),
             signer: None,
-            rules: RulesConfig::default(),
+            rules: roomy_rules(),
             daily_orders_sat: None,
             has_watchtower: false,
+            inherits_channels: true,
             keys: NodeKeys::new(Zeroizing::new(SEED), Network::Regtest).unwrap(),
             channels: vec![],
             miners: vec![Miner::after(HEIGHT - 1)],
@@ -250,6 +253,9 @@ impl World {
         let parameters = Some(parameters_to_wire(&channel.ours)?.1);
         let request = v1::RegisterFundingRequest { term: 1, channel: Some(channel.reference()), parameters };
         ask!(self, register_funding, request)?;
+        if self.inherits_channels && !channel.has_anchors() {
+            self.signer().assume_older_than_places(channel.keys_id)?;
+        }
         self.channels.push(Open { channel, signed: [vec![], vec![]], revoked: [0; 2], closes_sat: vec![] });
         Ok(self.channels.len() - 1)
     }

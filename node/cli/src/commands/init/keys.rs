@@ -16,6 +16,7 @@ const MORE_EXAMPLES: &[(&str, &str)] = &[
     ("node.operators.roles", "{ shop = 'read' }"),
     ("signer.daily_orders_sat", "{ shop = 5000000 }"),
     ("signer.confinement.connect_ports", "[1792]"),
+    ("signer.rules.splices", "false"),
     ("signer.rules.onchain_max_feerate_sat_per_vb", "1000"),
 ];
 

@@ -198,7 +198,7 @@ fn a_forward_from_a_channel_fails_until_the_signer_has_seen_it_confirm() {
 }
 
 #[test]
-fn only_forwards_towards_an_unconfirmed_channel_need_the_allowance() {
+fn a_forward_towards_an_unconfirmed_channel_needs_no_allowance() {
     with_world(2, RulesConfig::default(), |world, heard| {
         let old: Vec<_> = world.channels.keys().copied().collect();
         world.around.zero_conf_peers.insert(world.peers[1].id);
@@ -208,7 +208,7 @@ fn only_forwards_towards_an_unconfirmed_channel_need_the_allowance() {
         world.open(1, false);
         world.quiesce();
         world.avoided = world.channels.keys().copied().filter(|id| !old.contains(id)).collect();
-        assert!(!world.forwards(AMOUNT_MSAT), "LDK may choose any channel with that peer");
+        assert!(world.forwards(AMOUNT_MSAT));
         world.pay_to(ENDS[1], ENDS[0], AMOUNT_MSAT, 1, true);
         world.quiesce();
         assert!(world.has_arrived(2));
@@ -223,11 +223,7 @@ fn only_forwards_towards_an_unconfirmed_channel_need_the_allowance() {
 
 #[test]
 fn p9_the_channels_of_peers_take_no_room_in_the_bound() {
-    let rules = RulesConfig {
-        max_daily_loss_sat: Some(25_000_000),
-        defended_fee_rate_sat_per_vb: 1000,
-        ..RulesConfig::default()
-    };
+    let rules = RulesConfig { defended_fee_rate_sat_per_vb: 1000, ..RulesConfig::default() };
     with_world(2, rules, |world, heard| {
         let (before_sat, channels) = (world.ours.keys.remote.loss().at_risk_sat, world.channels_of(OURS).len());
         for link in 0..6 {
@@ -247,7 +243,7 @@ fn p9_the_channels_of_peers_take_no_room_in_the_bound() {
 
 #[test]
 fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
-    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: 8, ..super::rules() }, |world, heard| {
         world.ours.chain.events.channels.dialer.add(world.peers[1].id, "127.0.0.1:1");
         for (link, channels) in [(0, 6), (1, 8)] {
             for _ in 0..5 {
@@ -268,7 +264,7 @@ fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
 
 #[test]
 fn p9_small_channels_leave_places_for_a_peer_with_a_large_confirmed_one() {
-    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: 8, ..super::rules() }, |world, heard| {
         let opens = |world: &mut World, link, more_sat| {
             let before = world.channels_of(OURS).len();
             world.open_larger(link, false, more_sat);
@@ -290,7 +286,7 @@ fn p9_small_channels_leave_places_for_a_peer_with_a_large_confirmed_one() {
 
 #[test]
 fn a_channel_takes_one_place_however_many_htlcs_its_peer_accepts() {
-    with_world(2, RulesConfig { channel_places: Some(32), ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: 32, ..super::rules() }, |world, heard| {
         let mut config = world.peers[0].manager.get_current_config();
         config.channel_handshake_config.our_max_accepted_htlcs = 483;
         world.peers[0].manager.set_current_config(config);

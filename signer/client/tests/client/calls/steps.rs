@@ -216,7 +216,7 @@ fn the_next_leader_tells_what_the_last_one_did_not() {
 }
 
 #[test]
-fn p6_the_records_of_many_channels_take_few_calls_unless_the_signer_is_older() {
+fn p6_the_records_of_many_channels_take_few_calls() {
     let (signer, keys, steps) = setup();
     let (used, new) = (channel(&keys, 1), channel(&keys, 2));
     used.validate_holder(1);
@@ -225,11 +225,8 @@ fn p6_the_records_of_many_channels_take_few_calls_unless_the_signer_is_older() {
     let singly: Vec<_> = ids.iter().map(|id| keys.expected_state(*id).unwrap()).collect();
     assert!(singly[0].known && singly[1].holder_revoked_point.is_some() && !singly[2].known);
     signer.calls();
-    for (is_earlier, calls) in [(false, 2), (true, ids.len())] {
-        signer.is_earlier.store(is_earlier, std::sync::atomic::Ordering::SeqCst);
-        assert_eq!(keys.expected_states(&ids).unwrap(), singly);
-        assert_eq!(signer.calls().iter().filter(|call| **call == "get_channel_state").count(), calls);
-    }
+    assert_eq!(keys.expected_states(&ids).unwrap(), singly);
+    assert_eq!(signer.calls().iter().filter(|call| **call == "get_channel_state").count(), 2);
 }
 
 /// LDK may hold a monitor update back, and does not repeat one that is stored.
@@ -332,15 +329,12 @@ fn a_pause_stops_no_fact_that_costs_nothing() {
 }
 
 #[test]
-fn payments_are_released_together_but_singly_at_an_earlier_signer() {
+fn payments_are_released_together() {
     let (signer, keys, _) = setup();
     let hashes: Vec<_> = (0..66_u8).map(|byte| [byte; 32]).collect();
-    for (is_earlier, calls) in [(false, 2), (true, 66)] {
-        signer.is_earlier.store(is_earlier, std::sync::atomic::Ordering::SeqCst);
-        signer.calls();
-        keys.release_all(&hashes).unwrap();
-        assert_eq!(signer.calls(), vec!["release"; calls]);
-    }
+    signer.calls();
+    keys.release_all(&hashes).unwrap();
+    assert_eq!(signer.calls(), ["release"; 2]);
 }
 
 #[test]

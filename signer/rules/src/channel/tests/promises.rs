@@ -107,9 +107,9 @@ pub fn outpoint(index: u8) -> FundingOutpoint {
     FundingOutpoint { txid: Bytes([index; 32]), vout: 0 }
 }
 
-/// Funding output 0 is the first; 1 and 2 splice it, 3 splices 1.
+/// Funding output 0 is the first; 1 and 2 splice it, and 3 has nothing to do with it.
 pub fn parameters(index: u8, variant: u8) -> Parameters {
-    let parent = [None, Some(0), Some(0), Some(1)][usize::from(index)];
+    let parent = [None, Some(0), Some(0), None][usize::from(index)];
     Parameters {
         encoded: vec![index, variant],
         lasting: Bytes([variant; 32]),
@@ -132,5 +132,5 @@ pub fn money(htlcs: usize) -> Money {
 pub fn countersigned(funding: u8, number: u64, content: u8, valid: bool) -> Countersigned {
     let valid = if valid { Ok(()) } else { Err("no".into()) };
     let (commitment, endorsement) = (commitment(1, funding, number, content), Endorsement::default());
-    Countersigned { number, commitment, endorsement, money: money(0), lost_claims_msat: 0, valid }
+    Countersigned { number, commitment, endorsement, money: money(0), valid }
 }

@@ -67,23 +67,16 @@ fn a_claim_needs_the_point_of_its_own_commitment() {
     assert_eq!([0, 1].map(claim), [Ok(()), Err(Rule::CommitmentNumber)]);
 }
 
+/// Version 0.8 could record a splice, and either output may still confirm.
 #[test]
-fn p6_a_revocation_needs_a_newer_commitment_for_each_splice_that_may_confirm() {
-    // Outputs 1 and 2 splice output 0, and 3 splices 1.
-    for (splices, renewed, expected) in [
-        (&[1][..], 0, Err(Rule::RevokeOrder)),
-        (&[1, 2], 2, Ok(())),
-        (&[1, 3], 1, Err(Rule::RevokeOrder)),
-        (&[1, 3], 3, Ok(())),
-    ] {
-        let mut dance = Dance::new();
-        for &funding in splices {
-            dance.must(Op::Register { funding, variant: 0, early: Some((-1, true)) });
-        }
-        dance.must(Op::Validate { funding: renewed, offset: 0, content: 0, valid: true });
-        assert_eq!(dance.op(RELEASE), expected, "{renewed} of {splices:?}");
-        assert_eq!((dance.state.ledger.least_msat(), dance.state.is_ledger_complete()), (None, true));
-    }
+fn p6_a_revocation_needs_a_newer_commitment_for_each_funding_output() {
+    let mut dance = Dance::new();
+    let spliced = Funding { outpoint: outpoint(1), parameters: parameters(1, 0), ..dance.state.fundings[0].clone() };
+    dance.state.fundings.push(spliced);
+    dance.must(VALIDATE);
+    assert_eq!(dance.op(RELEASE), Err(Rule::RevokeOrder));
+    dance.must(Op::Validate { funding: 1, offset: -1, content: 0, valid: true });
+    dance.must(RELEASE);
 }
 
 #[test]

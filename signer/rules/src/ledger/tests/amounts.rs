@@ -182,22 +182,6 @@ fn our_commitment_must_be_one_that_bitcoin_nodes_relay() {
 }
 
 #[test]
-fn a_penalty_lacks_the_fees_that_no_honest_peer_causes() {
-    let outputs = [300_000, 200_000];
-    for (case, penalty_sat) in [
-        (Case { outputs: [500_000, 491_560], ..PLAIN }, None),
-        (Case { outputs: [500_000, 491_559], ..PLAIN }, Some(999_999)),
-        (Case { outputs, ..ANCHORS }, Some(504_670)),
-        (Case { outputs, sat_per_kw: 100_000, ..FUNDED }, Some(573_600)),
-        (Case { outputs, sat_per_kw: 10_000, htlcs: &[50_000; 2], ..PLAIN }, Some(607_140)),
-    ] {
-        let (parameters, fields) = case.request();
-        let penalty_msat = case.money(&|_| true).unwrap().penalty_msat(&limits(), &parameters, &fields);
-        assert_eq!(penalty_msat, penalty_sat.map(|sat| sat * 1000), "{case:?}");
-    }
-}
-
-#[test]
 fn a_close_counts_a_limited_fee_and_dust_as_ours() {
     for (we_fund, ours_sat, fee_sat, balance_sat) in [
         (true, 100_000, 28_240, 128_240),

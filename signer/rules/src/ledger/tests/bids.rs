@@ -108,7 +108,7 @@ fn used_sat(node: &Node) -> u64 {
 }
 
 fn rules() -> RulesConfig {
-    RulesConfig { max_daily_loss_sat: Some(25_000_000), ..RulesConfig::default() }
+    RulesConfig::default()
 }
 
 fn sweep(inputs: Vec<Input>) -> Spend {

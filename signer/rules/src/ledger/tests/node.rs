@@ -1,4 +1,4 @@
-//! A node without a bound whose records are in memory, so that the real rules can judge each change of a ledger.
+//! A node whose records are in memory, so that the real rules can judge each change of a ledger.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use holdfast_proto::{
 
 use super::*;
 use crate::{
-    Refusal,
+    Refusal, RulesConfig,
     allowance::Spending,
     archive::catalog::{self, Catalog},
     bound::{Bound, revoked::Revoked},
@@ -33,6 +33,7 @@ use crate::{
 pub struct Node {
     pub channels: Vec<Arc<ChannelState>>,
     pub day: u64,
+    bound: Bound,
     state: Arc<NodeState>,
     pub chain: ChainView,
     notes: BTreeMap<u16, Arc<Orders>>,
@@ -57,6 +58,8 @@ impl Node {
                 .map(|ledger| Arc::new(ChannelState { ledger, ..Default::default() }))
                 .collect(),
             day: 0,
+            // The bound is out of reach, so that each refusal comes from the ledger.
+            bound: Bound::of(&RulesConfig { max_daily_loss_sat: Some(1 << 50), ..RulesConfig::default() }),
             state: Arc::new(NodeState::new(Bytes([2; 33]), "regtest".into())),
             chain: ChainView::of_height(HEIGHT),
             notes: BTreeMap::new(),
@@ -218,17 +221,11 @@ impl Books for Node {
     fn chain(&self) -> &ChainView {
         &self.chain
     }
-    fn held_msat(&self) -> u64 {
-        0
-    }
-    fn burnable_msat(&self) -> u64 {
-        0
-    }
     fn channel_ids(&self) -> Vec<[u8; 32]> {
         (1..=self.channels.len() as u8).map(|id| [id; 32]).collect()
     }
-    fn bound(&self) -> Option<Bound> {
-        None
+    fn bound(&self) -> Bound {
+        self.bound
     }
     fn daily_orders_sat(&self) -> &BTreeMap<String, u64> {
         static NO_CAPS: BTreeMap<String, u64> = BTreeMap::new();
@@ -261,7 +258,5 @@ impl Books for Node {
     fn revoked(&self, _: &[u8; 32], _: u64) -> BTreeMap<u64, Arc<Revoked>> {
         BTreeMap::new()
     }
-    fn set_revoked(&mut self, _: [u8; 32], _: u64, _: Revoked) {
-        unreachable!("it has no bound")
-    }
+    fn set_revoked(&mut self, _: [u8; 32], _: u64, _: Revoked) {}
 }

@@ -23,7 +23,7 @@ fn the_kernel_sees_our_htlcs_at_once_and_the_peers_when_they_have_ended() {
         ("in s.s., in -.s.", [[0, 0, 1], [0, 0, 2]], 0),
     ] {
         let mut ledger = sketch(htlcs);
-        let sums = ledger.part([1; 32], &HASH, Funding::Confirmed, HEIGHT, true).transactions.into_iter();
+        let sums = ledger.part([1; 32], &HASH, Funding::Confirmed, HEIGHT).transactions.into_iter();
         let units = sums.map(|sums| [sums.offered_msat, sums.paid_msat, sums.settled_msat].map(|msat| msat / UNIT));
         assert_eq!(Vec::from_iter(units), expected, "{htlcs}");
         assert_eq!((ledger.offered_msat(&HASH), ledger.given_away_msat()), (drawn * UNIT, 0), "{htlcs}");
@@ -32,16 +32,15 @@ fn the_kernel_sees_our_htlcs_at_once_and_the_peers_when_they_have_ended() {
 
 #[test]
 fn the_kernel_waits_for_an_htlc_until_it_ends_or_a_close_has_abandoned_it() {
-    for (ledger, tip, has_bound, sends_and_receives) in [
-        (sketch("out s.p., in s.s."), EXPIRY + 145, true, (true, false)),
-        (sketch("out s.s., in p.p. untimely"), EXPIRY + 145, true, (false, true)),
-        (sketch("out p.p. forfeited"), HEIGHT, true, (false, false)),
-        (closed("out p..., in p..."), EXPIRY + 144, true, (true, true)),
-        (closed("out p..., in p..."), EXPIRY + 145, true, (false, false)),
-        (closed("in p... untimely"), HEIGHT, true, (false, false)),
-        (closed("in p... untimely"), HEIGHT, false, (false, true)),
+    for (ledger, tip, sends_and_receives) in [
+        (sketch("out s.p., in s.s."), EXPIRY + 145, (true, false)),
+        (sketch("out s.s., in p.p. untimely"), EXPIRY + 145, (false, true)),
+        (sketch("out p.p. forfeited"), HEIGHT, (false, false)),
+        (closed("out p..., in p..."), EXPIRY + 144, (true, true)),
+        (closed("out p..., in p..."), EXPIRY + 145, (false, false)),
+        (closed("in p... untimely"), HEIGHT, (false, false)),
     ] {
-        let part = ledger.part([1; 32], &HASH, Funding::Confirmed, tip, has_bound);
+        let part = ledger.part([1; 32], &HASH, Funding::Confirmed, tip);
         assert_eq!((part.is_sending, part.is_receiving), sends_and_receives, "{} at {tip}", shown(&ledger));
     }
 }
@@ -101,20 +100,6 @@ fn the_balance_has_a_worst_and_a_best_case() {
 }
 
 #[test]
-fn money_that_may_still_be_forwarded_is_not_held() {
-    for (htlcs, is_open, units) in [
-        ("in s.s.", true, 10),
-        ("in s.s.", false, 9),
-        ("in ..s.", false, 10),
-        ("out s.s.", true, 9),
-        ("in s.s., out s.s.", true, 10),
-        ("in s.s., out s.s. other", true, 9),
-    ] {
-        assert_eq!(held_msat(BOOK.into(), [(&sketch(htlcs), is_open)].into_iter()), units * UNIT, "{htlcs}");
-    }
-}
-
-#[test]
 fn an_incoming_payment_is_added_then_claimed_then_settled() {
     let may_be_claiming = |tip| move |ledger: &Ledger| ledger.may_be_claiming(&HASH, tip);
     holds(may_be_claiming(EXPIRY - 1), &["in p.p.", "in p.s."], &["in p.-.", "in s.s.", "out p.p."]);
@@ -127,7 +112,6 @@ fn an_incoming_payment_is_added_then_claimed_then_settled() {
     holds(|it| it.claimable_until(&HASH) == Some(EXPIRY), &["in p.s."], &["in s.s.", "out p.p."]);
     holds(|it| it.lacks_preimage(&HASH), &["in p.p."], &["in p.p. known", "out p.p."]);
     holds(|it| it.has_payment(&HASH), &["in p.p."], &["in p.p. other"]);
-    holds(Ledger::has_settled_htlcs, &["in p.s."], &["in p.p."]);
 }
 
 #[test]

@@ -108,20 +108,6 @@ fn each_new_commitment_is_judged_even_with_the_same_amounts() {
 }
 
 #[test]
-fn without_a_bound_the_allowance_pays_once_for_excessive_fees() {
-    let mut node = funded(opened(BOOK)).allowing(BOOK);
-    channel(&mut node).penalty_msat = Some(BOOK - UNIT);
-    for _ in 0..2 {
-        let change = |next: &mut ChannelState| {
-            next.lost_claims_msat = 5000;
-            next.endorsements.entry(2).or_default().feerate_sat_per_kw += 1;
-        };
-        node = step(&node, false, change).unwrap();
-        assert_eq!((node.spent_msat(), node.channels[0].penalty_msat), (UNIT + 5000, Some(BOOK)));
-    }
-}
-
-#[test]
 fn an_operator_confirms_each_lower_balance_until_the_ledger_is_complete() {
     let mut node = funded(Ledger::default());
     node.set_complete(0, false);
