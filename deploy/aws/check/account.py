@@ -44,7 +44,6 @@ SOURCES = Path(__file__).resolve().parents[3]
 FOLDER = "holdfast-setup/aws"
 # The doctor's findings that say that a protection is missing.
 MISSING = {
-    *("loss-unbounded", "channels-unlimited", "repayments-unlimited"),
     *("approvers-unset", "operator-roles", "pins-unset", "gateway-uncapped"),
     *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement"),
 }

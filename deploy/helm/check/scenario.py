@@ -41,7 +41,6 @@ GROUPS = {(release, role): 2 for release in RELEASES for role in ("replica", "fr
 GROUPS["us", "replica"] = 3
 # The doctor's findings that say that a protection is missing, or that it cannot tell.
 MISSING = {
-    *("loss-unbounded", "channels-unlimited", "repayments-unlimited"),
     *("approvers-unset", "operator-roles", "pins-unset", "gateway-uncapped"),
     *("watchtower", "watchtower-down", "watchtower-reserve", "signer-confinement", "signer-down", "leader"),
 }

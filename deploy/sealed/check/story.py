@@ -42,9 +42,6 @@ SECOND_KEY = "holdfast: no seed: Secure Boot's db must have the image's key, and
 NO_SHA256 = "holdfast: no seed: the TPM has no SHA-256 bank"
 UNKNOWN_MEASUREMENT = "holdfast: no seed: the boot has measured something unknown"
 UNPROTECTED = {
-    "loss-unbounded",
-    "channels-unlimited",
-    "repayments-unlimited",
     "watchtower",
     "watchtower-down",
     "operator-roles",

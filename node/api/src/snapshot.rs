@@ -120,11 +120,6 @@ impl SignerLimits {
     pub fn is_nearly_used(&self) -> bool {
         self.loss.risk_budget().is_some_and(|(sat, used_sat)| used_sat > sat / 5 * 4)
     }
-
-    /// The signers do not know the wallet, so their figure may exceed all that the node has.
-    pub fn worst_day_sat(&self, balance: Option<&v1::GetBalanceResponse>) -> u64 {
-        self.loss.worst_day_sat.min(balance.map(total_sat).map_or(u64::MAX, i64::unsigned_abs))
-    }
 }
 
 pub(crate) fn total_sat(balance: &v1::GetBalanceResponse) -> i64 {

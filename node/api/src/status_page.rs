@@ -284,18 +284,16 @@ fn books(s: &Snapshot) -> Vec<Card> {
 fn limits(s: &Snapshot) -> Vec<Card> {
     let Some(limits) = &s.watched.limits else { return vec![] };
     let card = |name, sat: u64, bad| Card { name, value: grouped(signed(sat)), bad };
-    let mut cards = match limits.loss.bound_sat {
-        Some(bound_sat) => vec![
+    let mut cards = Vec::new();
+    if let Some(bound_sat) = limits.loss.bound_sat {
+        cards.extend([
             card("loss bound", bound_sat, false),
             card("bound in use", limits.used_sat(), limits.is_nearly_used()),
             card("of that, paid today", limits.loss.lost_today_sat, false),
-        ],
-        None => vec![card("estimated worst day: no bound is set", limits.worst_day_sat(s.balance.as_ref()), true)],
-    };
-    if let (Some(_), Some(closing_cost_sat)) = (limits.loss.bound_sat, limits.loss.closing_cost_sat) {
-        cards.push(card("closing cost", closing_cost_sat, limits.loss.channel_places.is_none()));
-        cards.push(card("capped orders", limits.loss.capped_orders_sat, false));
-        cards.push(card("estimated worst day, with closes and caps", limits.loss.worst_day_sat, false));
+            card("closing cost", limits.loss.closing_cost_sat(), false),
+            card("capped orders", limits.loss.capped_orders_sat, false),
+            card("estimated worst day, with closes and caps", limits.loss.worst_day_sat, false),
+        ]);
     }
     cards.push(card("daily allowance", limits.daily_allowance_sat, false));
     cards.push(card(

@@ -100,7 +100,7 @@ fn init_refuses_the_settings_that_a_program_would_refuse() -> Result<()> {
         };
         for (setting, says) in [
             ("node.alias = 'a name that is too long for the gossip'", "longer than 32 bytes"),
-            ("signer.rules.splices = true", "turn `rules.splices` off"),
+            ("signer.rules.splices = true", "remove `rules.splices`"),
             ("front.peers.max_inbound = 10000000", "must be at most"),
             ("gateway.webhooks.shop.url = 'https://shop.example'", "secret_file"),
         ] {

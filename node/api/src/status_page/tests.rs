@@ -80,19 +80,16 @@ fn each_part_is_shown_with_its_state_and_each_signer_with_its_custody() {
 fn the_page_begins_with_health_findings_money_and_limits() {
     let (mut snapshot, mut limits) = (leading(), snapshot::SignerLimits::default());
     assert!(shown(&snapshot).contains("no signer reports them"));
-    limits.loss.worst_day_sat = 1_000_000_000;
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
     let places =
         ["<h2>Health", "<h2>Doctor", "<h2>Balance", "<h2>Limits", "<dt>term"].map(|part| html.find(part).unwrap());
     assert!(places.is_sorted(), "{html}");
-    assert!(html.contains(&format!("no bound is set</dt><dd class=\"bad\">{} ", grouped(1_000_500))), "{html}");
 
     (limits.loss.bound_sat, limits.loss.lost_today_sat, limits.loss.at_risk_sat) = (Some(900), 20, 300);
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
     assert!(html.contains("loss bound</dt><dd>900 ") && html.contains("in use</dt><dd>320 "), "{html}");
-    assert!(!html.contains("worst day"), "an older signer's figure is only the bound");
 
     limits.loss.closing_cost_sat = Some(50);
     limits.loss.worst_day_sat = 950;
@@ -100,7 +97,7 @@ fn the_page_begins_with_health_findings_money_and_limits() {
     snapshot.watched.on_top_of_worst_day = "the orders of ann".into();
     for part in [
         "with closes and caps</dt><dd>950 ",
-        "closing cost</dt><dd class=\"bad\">50 ",
+        "closing cost</dt><dd>50 ",
         "come the orders of ann",
         "assume a working defence",
     ] {

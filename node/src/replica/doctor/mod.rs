@@ -174,7 +174,7 @@ impl Replica {
         findings.extend(signers::judge(&signers, &us));
         findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
         let balance = leading.as_ref().and_then(|facts| facts.balance.as_ref());
-        findings.extend(balance.into_iter().flat_map(|balance| loss::judge(&signers, balance)));
+        findings.extend(loss::judge(&signers));
         if let (Some(balance), Some(Ok(Ok(received_msat)))) = (balance, received) {
             findings.extend(liquidity::judge(balance, received_msat));
         }
