@@ -8,6 +8,10 @@
 //! - `--@ long`: a single statement that may run for hours without blocking the leader. It builds an index concurrently,
 //!   validates a constraint, or changes a few rows at a time. After a crash it runs again.
 //!
+//! Migrations make tables and indexes. The folder `schema` has the one current definition of each function, trigger and
+//! view, and the newest migration installs all of them after its own steps. To change one, edit it there. Add a migration
+//! too, even an empty one, unless the newest one is still unreleased.
+//!
 //! The new version is recorded after the last step. Until then, programs of the old version can still take over.
 //!
 //! A migration that only adds is recorded in another table, which older programs ignore, so an operator can go back.
@@ -61,7 +65,22 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (36, "revoked_commitments", include_str!("../../migrations/0036_revoked_commitments.sql")),
     (37, "settled_transactions", include_str!("../../migrations/0037_settled_transactions.sql")),
     (38, "payments_by_scope", include_str!("../../migrations/0038_payments_by_scope.sql")),
-    (39, "withdrawal_reports", include_str!("../../migrations/0039_withdrawal_reports.sql")),
+    (39, "definitions", include_str!("../../migrations/0039_definitions.sql")),
+];
+
+/// Each file is a short step. A leader commits between two of them, so a function comes before the file that calls it.
+const DEFINITIONS: &[&str] = &[
+    include_str!("../../schema/text.sql"),
+    include_str!("../../schema/ledger.sql"),
+    include_str!("../../schema/receipts.sql"),
+    include_str!("../../schema/events.sql"),
+    include_str!("../../schema/scopes.sql"),
+    include_str!("../../schema/payments.sql"),
+    include_str!("../../schema/channels.sql"),
+    include_str!("../../schema/wallet.sql"),
+    include_str!("../../schema/imports.sql"),
+    include_str!("../../schema/commit.sql"),
+    include_str!("../../schema/views.sql"),
 ];
 
 /// The newest migration that older programs cannot work with. Those after it only add.
@@ -158,7 +177,9 @@ async fn update(client: &tokio_postgres::Client, is_retry: bool) -> Result<Schem
     let mut finish = String::new();
     for (version, name, sql) in MIGRATIONS.iter().filter(|(version, ..)| *version > database) {
         tracing::info!(version, name, "migrating the schema");
-        for (number, step) in (0..).zip(steps(sql)).filter(|(number, _)| !done.contains(&(*version, *number))) {
+        let definitions = if *version == newest() { DEFINITIONS } else { &[] };
+        let all = steps(sql).chain(definitions.iter().copied().map(Step::Short));
+        for (number, step) in (0..).zip(all).filter(|(number, _)| !done.contains(&(*version, *number))) {
             let record = format!("INSERT INTO holdfast.schema_step VALUES ({version}, {number});");
             run(client, step, &record, is_retry).await?;
         }

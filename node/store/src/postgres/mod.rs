@@ -4,7 +4,7 @@
 //! - [`PgFollower`] shows a standby what has changed.
 //! - [`PgCaches`] stores large values that a leader can do without, beside the batches.
 //! - [`PgReader`] answers queries on any replica, and reads from a standby server if there is no primary.
-//! - `migrations/` in this crate has the schema, with comments on every table.
+//! - In this crate, `schema/` has the functions, triggers and views, and `migrations/` the tables, with comments on each.
 //!
 //! [`holdfast_postgres`] connects to the servers.
 

@@ -27,6 +27,7 @@ mod plans;
 mod receipts;
 mod refusals;
 mod revoked;
+mod schema;
 mod scopes;
 mod server;
 mod settled;

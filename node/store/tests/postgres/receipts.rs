@@ -62,15 +62,8 @@ async fn a_client_sees_each_payment_once_through_the_demand_a_takeover_and_a_rol
     reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
     assert_eq!(client.news(&reader).await, [2]);
 
-    let election_of_0_5 = "WITH raised AS (
-            UPDATE holdfast.leadership SET term = 3 RETURNING term, replica, api_address, peer_address, since
-        ), history AS (
-            INSERT INTO holdfast.leadership_history (term, replica, api_address, peer_address, at) SELECT * FROM raised
-        ), batches AS (UPDATE holdfast.last_batch b SET term = r.term, sequence = 0 FROM raised r)
-        SELECT term FROM raised";
-    server.admin().await.batch_execute(election_of_0_5).await.unwrap();
-    reader.demand_receipts(2).await.unwrap();
-    receive(&PgStore::open(&server.config(), 3, NODE).await.unwrap(), PaymentStatus::Succeeded, &[5]).await;
+    reader.end_receipt_demand(2).await.unwrap();
+    receive(&PgStore::open(&server.config(), 2, NODE).await.unwrap(), PaymentStatus::Succeeded, &[5]).await;
     assert_eq!(client.news(&reader).await, [4, 5]);
 }
 

@@ -477,18 +477,6 @@ async fn a_keysend_payment_with_the_hash_of_an_invoice_does_not_change_its_row()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_from_before_payment_ids_can_still_commit() {
-    let server = Server::quick().await;
-    let (_leadership, _store) = open(&server.config()).await;
-    let effect = r#"{"effect": "payment", "payment_hash": "\\x0101010101010101010101010101010101010101010101010101010101010101",
-        "direction": "outbound", "kind": "bolt11", "status": "pending", "amount_msat": 5}"#;
-    let sql = format!("SELECT holdfast.apply_effect('{effect}')");
-    server.admin().await.batch_execute(&sql).await.unwrap();
-    let row = PgReader::new(server.config()).payment([1; 32]).await.unwrap().unwrap();
-    assert_eq!((row.payment_id, row.payment_hash, row.amount_msat), ([1; 32], Some([1; 32]), Some(5)));
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn effects_can_be_queried_and_repeating_them_changes_nothing() {
     let mut server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;

@@ -10,31 +10,35 @@ use holdfast_store::postgres::{PgReader, migrate};
 use tokio::time::timeout;
 use tokio_postgres::Client;
 
+use crate::schema::{files, schema};
 use crate::server::{Server, until};
 
 const PAYMENTS: i64 = 200_000;
 
-/// The schema of an old release. These files have not changed since.
-const SCHEMA_3: [&str; 3] = [
-    include_str!("../../migrations/0001_tables.sql"),
-    include_str!("../../migrations/0002_commit_batch.sql"),
-    include_str!("../../migrations/0003_public_views.sql"),
-];
+/// Runs the migrations up to `version`, as the release with that schema did.
+async fn database_of_schema(admin: &Client, version: usize) {
+    let versions = format!(
+        "CREATE SCHEMA holdfast; CREATE TABLE holdfast.schema_version (
+            version integer PRIMARY KEY, name text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now());
+        INSERT INTO holdfast.schema_version SELECT n, n::text FROM generate_series(1, {version}) AS n;"
+    );
+    admin.batch_execute(&versions).await.unwrap();
+    for file in &files("migrations")[..version] {
+        for step in std::fs::read_to_string(file).unwrap().split("--@") {
+            admin.batch_execute(step.trim_start_matches(" long").trim_start_matches(" short")).await.unwrap();
+        }
+    }
+}
 
 async fn database_of_schema_3(admin: &Client, payments: i64) {
-    let version = "CREATE SCHEMA holdfast; CREATE TABLE holdfast.schema_version (
-            version integer PRIMARY KEY, name text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now());
-        COMMENT ON TABLE holdfast.schema_version IS 'The migrations that this schema has had.';
-        INSERT INTO holdfast.schema_version SELECT n, n::text FROM generate_series(1, 3) AS n;";
+    database_of_schema(admin, 3).await;
     let state = format!(
         "UPDATE holdfast.leadership SET term = 1;
          UPDATE holdfast.last_batch SET term = 1;
          INSERT INTO holdfast.payments (payment_hash, direction, kind, status, amount_msat)
              SELECT sha256(n::text::bytea), 'outbound', 'bolt11', 'pending', n FROM generate_series(1, {payments}) AS n;"
     );
-    for sql in [version].into_iter().chain(SCHEMA_3).chain([state.as_str()]) {
-        admin.batch_execute(sql).await.unwrap();
-    }
+    admin.batch_execute(&state).await.unwrap();
 }
 
 /// Commits payments as the old release does. Returns the number of batches, and how long the longest took.
@@ -44,8 +48,10 @@ async fn lead_as_before(client: Client, is_over: Arc<AtomicBool>) -> (i64, Durat
         "SELECT verdict FROM holdfast.commit_batch(1, $1::bigint, NULL, NULL, '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}',
         '{}', '{}', '{}', '{}', '{}', '{}', jsonb_build_array(
             jsonb_build_object('effect', 'payment', 'payment_hash', sha256(($1 * 7919 % 200000)::text::bytea),
+                'payment_id', sha256(($1 * 7919 % 200000)::text::bytea),
                 'direction', 'outbound', 'kind', 'bolt11', 'status', 'succeeded'),
             jsonb_build_object('effect', 'payment', 'payment_hash', sha256(('new' || $1)::bytea),
+                'payment_id', sha256(('new' || $1)::bytea),
                 'direction', 'inbound', 'kind', 'bolt11', 'status', 'pending')))";
     let commit = client.prepare(commit).await.unwrap();
     let (mut sequence, mut longest) = (0i64, Duration::ZERO);
@@ -121,42 +127,11 @@ async fn a_migration_does_not_wait_for_autovacuum() {
 async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_it_lead() {
     let server = Server::quick().await;
     let admin = server.admin().await;
-    migrate(&server.config()).await.unwrap();
-    let schema_15 = "DROP TABLE holdfast.schema_addition, holdfast.receipts;
-        DROP TABLE holdfast.ledger, holdfast.ledger_balances, holdfast.paid_twice CASCADE;
-        DROP FUNCTION holdfast.add_to_balances, holdfast.keep_ledger, holdfast.book, holdfast.book_part,
-            holdfast.book_forward CASCADE;
-        DROP FUNCTION holdfast.keep_failed_attempt CASCADE;
-        DROP FUNCTION holdfast.order_event, holdfast.withdrawal_event CASCADE;
-        DROP FUNCTION holdfast.number_settlement CASCADE;
-        DROP FUNCTION holdfast.skip_numbers, holdfast.current_incarnation, holdfast.skip_events_of_copy CASCADE;
-        DROP FUNCTION holdfast.apply_row_effect, holdfast.give_owner, holdfast.assign_lost_deposits;
-        DROP TABLE holdfast.receipt_demand, holdfast.awaited_receipts, holdfast.import_followed, holdfast.imported_late;
-        DROP FUNCTION holdfast.payment_subject, holdfast.lock_out_batches, holdfast.announce_payments,
-            holdfast.end_receipt_demand, holdfast.announce_after_rollback, holdfast.seen_at_earlier_node,
-            holdfast.number_late_imports, holdfast.number_retry CASCADE;
-        ALTER TABLE holdfast.leadership_history DROP collects_receipts;
-        CREATE OR REPLACE FUNCTION holdfast.payment_event() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
-        DROP FUNCTION holdfast.expires_s CASCADE;
-        DROP TABLE holdfast.revoked_commitments, holdfast.settled_transactions, holdfast.settled_children;
-        DROP FUNCTION holdfast.apply_listed_effect;
-        DROP TABLE holdfast.scoped_payments;
-        DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
-        DROP FUNCTION holdfast.note_moved_history, holdfast.revoked_checksum;
-        ALTER TABLE holdfast.monitors DROP moved_commitments, DROP moved_htlcs;
-        DROP TABLE holdfast.imports, holdfast.imported_versions, holdfast.earlier_totals CASCADE;
-        DROP FUNCTION holdfast.import_page, holdfast.count_on_above, holdfast.is_htlc;
-        ALTER TABLE holdfast.events_pruned DROP incarnation;
-        ALTER TABLE holdfast.payments DROP obstacle;
-        DROP FUNCTION holdfast.apply_payment_effect;
-        ALTER FUNCTION holdfast.merge_payment_effect RENAME TO apply_payment_effect;
-        DROP SEQUENCE holdfast.settle_sequence;
-        ALTER TABLE holdfast.payments DROP settle_sequence, DROP sealed_preimage, DROP custom_records, DROP heights;
-        ALTER TABLE holdfast.payment_keys DROP COLUMN failed_attempt CASCADE;
-        INSERT INTO holdfast.payments (payment_id, direction, kind, status)
+    database_of_schema(&admin, 15).await;
+    let failed = "INSERT INTO holdfast.payments (payment_id, direction, kind, status)
             VALUES (sha256('p'), 'outbound', 'bolt11', 'failed');
         INSERT INTO holdfast.payment_keys (key, request, payment_id) VALUES ('old', sha256('r'), sha256('p'))";
-    admin.batch_execute(schema_15).await.unwrap();
+    admin.batch_execute(failed).await.unwrap();
     for _ in 0..2 {
         migrate(&server.config()).await.unwrap();
     }
@@ -167,21 +142,4 @@ async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_i
     admin.batch_execute("UPDATE holdfast.payments SET status = 'pending'").await.unwrap();
     let attempt = PgReader::new(server.config()).attempt("old").await.unwrap().unwrap();
     assert_eq!(attempt.status, PaymentStatus::Failed);
-}
-
-/// Tables, constraints, indexes, triggers and functions.
-async fn schema(client: &Client) -> Vec<String> {
-    let sql = "SELECT concat_ws(' ', attrelid::regclass, attnum, attname, format_type(atttypid, atttypmod), attnotnull)
-            FROM pg_attribute JOIN pg_class c ON c.oid = attrelid
-            WHERE relnamespace = 'holdfast'::regnamespace AND attnum > 0 AND NOT attisdropped
-        UNION ALL SELECT concat_ws(' ', conrelid::regclass, conname, pg_get_constraintdef(oid))
-            FROM pg_constraint WHERE connamespace = 'holdfast'::regnamespace
-        UNION ALL SELECT pg_get_indexdef(indexrelid) || indisvalid
-            FROM pg_index JOIN pg_class c ON c.oid = indexrelid WHERE relnamespace = 'holdfast'::regnamespace
-        UNION ALL SELECT pg_get_triggerdef(t.oid)
-            FROM pg_trigger t JOIN pg_class c ON c.oid = tgrelid
-            WHERE relnamespace = 'holdfast'::regnamespace AND NOT tgisinternal
-        UNION ALL SELECT pg_get_functiondef(oid) FROM pg_proc WHERE pronamespace = 'holdfast'::regnamespace
-        ORDER BY 1";
-    client.query(sql, &[]).await.unwrap().iter().map(|row| row.get(0)).collect()
 }

@@ -1,0 +1,203 @@
+-- A batch is one call of commit_batch, so it is atomic and takes one round trip: the server never waits for the client
+-- while it holds the leadership row.
+
+CREATE OR REPLACE FUNCTION holdfast.commit_batch(
+    p_term bigint,
+    p_sequence bigint,
+    p_manager_root bytea,          -- null: the manager is not part of this batch
+    p_manager_depth smallint,
+    p_chunk_hashes bytea[],
+    p_chunk_bytes bytea[],
+    p_chunks_gone bytea[],
+    p_full_channels bytea[],
+    p_full_update_ids bigint[],
+    p_full_bytes bytea[],
+    p_update_channels bytea[],
+    p_update_ids bigint[],
+    p_update_bytes bytea[],
+    p_archived_channels bytea[],
+    p_kv_primaries text[],
+    p_kv_secondaries text[],
+    p_kv_keys text[],
+    p_kv_values bytea[],           -- null: the key is removed
+    p_effects jsonb,               -- an array, applied in order; null: none
+    OUT verdict text,              -- committed | fenced | gap
+    OUT newest_term bigint,
+    OUT last_sequence bigint
+) LANGUAGE plpgsql AS $$
+DECLARE
+    missing bytea;
+    effect jsonb;
+BEGIN
+    SELECT l.term INTO newest_term FROM holdfast.leadership l WHERE l.term = p_term FOR SHARE;
+    IF NOT FOUND THEN
+        SELECT l.term INTO newest_term FROM holdfast.leadership l;
+        verdict := 'fenced';
+        RETURN;
+    END IF;
+
+    UPDATE holdfast.last_batch b SET sequence = p_sequence, committed_at = now()
+        WHERE b.term = p_term AND b.sequence = p_sequence - 1;
+    IF NOT FOUND THEN
+        -- A repeat of the last batch writes its number once more, so that its commit also waits for whatever
+        -- synchronous_commit asks for: the first one may have been cut off before its standby had it.
+        UPDATE holdfast.last_batch b SET sequence = p_sequence
+            WHERE b.term = p_term AND b.sequence = p_sequence;
+        IF FOUND THEN
+            verdict := 'committed';
+        ELSE
+            verdict := 'gap';
+        END IF;
+        SELECT b.sequence INTO last_sequence FROM holdfast.last_batch b;
+        RETURN;
+    END IF;
+    last_sequence := p_sequence;
+
+    IF p_manager_root IS NOT NULL THEN
+        INSERT INTO holdfast.manager_chunk (hash, bytes)
+            SELECT * FROM unnest(p_chunk_hashes, p_chunk_bytes) ON CONFLICT DO NOTHING;
+        DELETE FROM holdfast.manager_chunk WHERE hash = ANY (p_chunks_gone);
+        UPDATE holdfast.manager SET depth = p_manager_depth, root = p_manager_root;
+        IF NOT FOUND THEN
+            UPDATE holdfast.node SET has_manager = true WHERE NOT has_manager;
+            IF NOT FOUND THEN
+                RAISE EXCEPTION 'the channel manager of an existing node is missing';
+            END IF;
+            INSERT INTO holdfast.manager (depth, root) VALUES (p_manager_depth, p_manager_root);
+        END IF;
+    END IF;
+
+    IF cardinality(p_full_channels) > 0 THEN
+        INSERT INTO holdfast.monitors (channel_id, update_id, bytes)
+            SELECT * FROM unnest(p_full_channels, p_full_update_ids, p_full_bytes)
+            ON CONFLICT (channel_id) DO UPDATE
+                SET update_id = EXCLUDED.update_id, bytes = EXCLUDED.bytes, archived_at = NULL;
+        DELETE FROM holdfast.monitor_updates u
+            USING unnest(p_full_channels, p_full_update_ids) AS f (channel_id, update_id)
+            WHERE u.channel_id = f.channel_id AND u.update_id <= f.update_id;
+    END IF;
+    IF cardinality(p_update_channels) > 0 THEN
+        SELECT c INTO missing FROM unnest(p_update_channels) AS c
+            WHERE NOT EXISTS (SELECT FROM holdfast.monitors m WHERE m.channel_id = c) LIMIT 1;
+        IF FOUND THEN
+            RAISE EXCEPTION 'an update of a monitor that is not there: channel %', encode(missing, 'hex');
+        END IF;
+        INSERT INTO holdfast.monitor_updates (channel_id, update_id, bytes)
+            SELECT * FROM unnest(p_update_channels, p_update_ids, p_update_bytes)
+            ON CONFLICT (channel_id, update_id) DO UPDATE SET bytes = EXCLUDED.bytes;
+    END IF;
+    IF cardinality(p_archived_channels) > 0 THEN
+        UPDATE holdfast.monitors SET archived_at = now()
+            WHERE channel_id = ANY (p_archived_channels) AND archived_at IS NULL;
+    END IF;
+
+    IF cardinality(p_kv_keys) > 0 THEN
+        INSERT INTO holdfast.kv (primary_namespace, secondary_namespace, key, value)
+            SELECT p, s, k, v FROM unnest(p_kv_primaries, p_kv_secondaries, p_kv_keys, p_kv_values) AS w (p, s, k, v)
+            WHERE v IS NOT NULL
+            ON CONFLICT (primary_namespace, secondary_namespace, key) DO UPDATE SET value = EXCLUDED.value;
+        DELETE FROM holdfast.kv
+            USING unnest(p_kv_primaries, p_kv_secondaries, p_kv_keys, p_kv_values) AS w (p, s, k, v)
+            WHERE v IS NULL AND primary_namespace = p AND secondary_namespace = s AND key = k;
+    END IF;
+
+    IF p_effects IS NOT NULL THEN
+        FOR effect IN SELECT * FROM jsonb_array_elements(p_effects) LOOP
+            PERFORM holdfast.apply_effect(effect);
+        END LOOP;
+    END IF;
+    verdict := 'committed';
+END
+$$;
+COMMENT ON FUNCTION holdfast.commit_batch IS 'Writes one batch whole, if p_term is the newest term and p_sequence follows the last batch.';
+
+CREATE OR REPLACE FUNCTION holdfast.apply_effect(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    CASE e->>'effect'
+    WHEN 'payment' THEN
+        PERFORM holdfast.apply_payment(e);
+    WHEN 'payment-part' THEN
+        INSERT INTO holdfast.payment_parts
+            (part_id, payment_id, direction, outcome, channel, hops, amount_msat, fee_msat, held_ms, failure,
+             failed_channel)
+        VALUES ((e->>'part_id')::bytea, (e->>'payment_id')::bytea, e->>'direction', e->>'outcome', e->>'channel',
+                e->'hops', (e->>'amount_msat')::bigint, (e->>'fee_msat')::bigint, (e->>'held_ms')::bigint, e->>'failure',
+                e->>'failed_channel')
+        ON CONFLICT DO NOTHING;
+    WHEN 'payment-key' THEN
+        INSERT INTO holdfast.payment_keys AS k (key, request, payment_id)
+        VALUES (e->>'key', (e->>'request')::bytea, (e->>'payment_id')::bytea)
+        ON CONFLICT (key) DO UPDATE SET key = k.key
+            WHERE (k.request, k.payment_id) = (EXCLUDED.request, EXCLUDED.payment_id);
+        IF NOT FOUND THEN
+            -- Nothing of this batch is written, so nothing of it leaves the replica either.
+            RAISE EXCEPTION 'the idempotency key of another payment was used again';
+        END IF;
+    WHEN 'key-released' THEN
+        DELETE FROM holdfast.payment_keys WHERE key = e->>'key';
+    WHEN 'offer-created' THEN
+        INSERT INTO holdfast.offers (offer_id, offer, amount_msat, description, label, expires_at)
+        VALUES ((e->>'offer_id')::bytea, e->>'offer', (e->>'amount_msat')::bigint, e->>'description', e->>'label',
+                to_timestamp((e->>'expires_at_s')::bigint))
+        ON CONFLICT DO NOTHING;
+    WHEN 'offer-disabled' THEN
+        UPDATE holdfast.offers SET disabled_at = now() WHERE offer_id = (e->>'offer_id')::bytea AND disabled_at IS NULL;
+    WHEN 'forward' THEN
+        INSERT INTO holdfast.forwards (event_id, incoming_channel, outgoing_channel, amount_msat, fee_msat)
+        VALUES ((e->>'event_id')::bytea, (e->>'incoming_channel')::bytea, (e->>'outgoing_channel')::bytea,
+                (e->>'amount_msat')::bigint, (e->>'fee_msat')::bigint)
+        ON CONFLICT DO NOTHING;
+    WHEN 'channel-pending' THEN
+        INSERT INTO holdfast.channels AS c (channel_id, user_channel_id, counterparty, funding, state, pending_at)
+        VALUES ((e->>'channel_id')::bytea, (e->>'user_channel_id')::bytea, (e->>'counterparty')::bytea, e->>'funding',
+                'pending', now())
+        ON CONFLICT (channel_id) DO UPDATE SET
+            counterparty = EXCLUDED.counterparty, funding = EXCLUDED.funding,
+            pending_at = COALESCE(c.pending_at, EXCLUDED.pending_at);
+    WHEN 'channel-ready' THEN
+        INSERT INTO holdfast.channels AS c (channel_id, user_channel_id, state, ready_at)
+        VALUES ((e->>'channel_id')::bytea, (e->>'user_channel_id')::bytea, 'ready', now())
+        ON CONFLICT (channel_id) DO UPDATE SET
+            state = CASE c.state WHEN 'closed' THEN c.state ELSE 'ready' END,
+            ready_at = COALESCE(c.ready_at, EXCLUDED.ready_at);
+    WHEN 'channel-closed' THEN
+        PERFORM holdfast.apply_channel_closed(e);
+    WHEN 'peer-added' THEN
+        INSERT INTO holdfast.peers (node_id, address) VALUES ((e->>'node_id')::bytea, e->>'address')
+        ON CONFLICT (node_id) DO UPDATE SET address = EXCLUDED.address;
+    WHEN 'peer-removed' THEN
+        DELETE FROM holdfast.peers WHERE node_id = (e->>'node_id')::bytea;
+    WHEN 'broadcast' THEN
+        INSERT INTO holdfast.onchain_broadcasts (txid, raw) VALUES (e->>'txid', (e->>'raw')::bytea)
+        ON CONFLICT DO NOTHING;
+    WHEN 'deposit' THEN
+        PERFORM holdfast.apply_deposit(e);
+    WHEN 'settled' THEN
+        PERFORM holdfast.apply_settled(e);
+    WHEN 'recalled' THEN
+        PERFORM holdfast.apply_recalled(e);
+    WHEN 'ledger' THEN
+        PERFORM holdfast.book(e->>'kind', e->>'from', e->>'to', (e->>'amount_msat')::bigint, e->>'reference',
+                              (e->>'block_height')::bigint, (e->>'reversal')::boolean);
+    WHEN 'commits-lost' THEN
+        PERFORM holdfast.skip_numbers(oid::regclass) FROM pg_class
+            WHERE relkind = 'S' AND relnamespace = 'holdfast'::regnamespace;
+    END CASE;
+END
+$$;
+COMMENT ON FUNCTION holdfast.apply_effect IS 'Writes one effect; part of commit_batch.';
+
+CREATE OR REPLACE FUNCTION holdfast.lock_out_batches() RETURNS bigint LANGUAGE plpgsql AS $$
+DECLARE
+    newest bigint;
+BEGIN
+    SELECT term INTO newest FROM holdfast.leadership FOR SHARE;
+    PERFORM FROM holdfast.last_batch FOR UPDATE;
+    RETURN newest;
+END
+$$;
+COMMENT ON FUNCTION holdfast.lock_out_batches IS 'Takes the locks of a batch, so that events and settle sequences are committed in their order. Returns the newest term.';
+
+-- Old migrations create these, and nothing calls them. They must go in the transaction that replaces apply_effect.
+DROP FUNCTION IF EXISTS holdfast.apply_listed_effect, holdfast.apply_row_effect, holdfast.apply_other_effect,
+    holdfast.apply_payment_effect, holdfast.merge_payment_effect;

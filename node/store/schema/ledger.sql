@@ -1,0 +1,87 @@
+-- The ledger. Each entry moves an amount from one account to another, so it is balanced by construction.
+--
+-- Triggers book Lightning payments from the rows that describe them. So a payment costs no round trip, and one that LDK
+-- reports twice is booked once. The leader books everything else.
+
+CREATE OR REPLACE FUNCTION holdfast.is_htlc(kind text) RETURNS boolean LANGUAGE sql IMMUTABLE PARALLEL SAFE
+RETURN kind IN ('sent', 'routing-fee', 'received', 'forward', 'forward-fee');
+
+CREATE OR REPLACE FUNCTION holdfast.add_to_balances() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    htlc_msat bigint := CASE WHEN holdfast.is_htlc(NEW.kind) THEN NEW.amount_msat ELSE 0 END;
+BEGIN
+    IF NEW.from_account <> 'outside' THEN
+        INSERT INTO holdfast.ledger_balances AS b VALUES (NEW.from_account, -NEW.amount_msat, htlc_msat, 0)
+        ON CONFLICT (account) DO UPDATE SET msat = b.msat + EXCLUDED.msat, sent_msat = b.sent_msat + htlc_msat;
+    END IF;
+    IF NEW.to_account <> 'outside' THEN
+        INSERT INTO holdfast.ledger_balances AS b VALUES (NEW.to_account, NEW.amount_msat, 0, htlc_msat)
+        ON CONFLICT (account) DO UPDATE SET msat = b.msat + EXCLUDED.msat, received_msat = b.received_msat + htlc_msat;
+    END IF;
+    RETURN NULL;
+END
+$$;
+CREATE OR REPLACE TRIGGER add_to_balances AFTER INSERT ON holdfast.ledger
+    FOR EACH ROW EXECUTE FUNCTION holdfast.add_to_balances();
+
+CREATE OR REPLACE FUNCTION holdfast.keep_ledger() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    RAISE EXCEPTION 'ledger entries never change: add a correction with holdfast.book';
+END
+$$;
+CREATE OR REPLACE TRIGGER keep_ledger BEFORE UPDATE OR DELETE OR TRUNCATE ON holdfast.ledger
+    FOR EACH STATEMENT EXECUTE FUNCTION holdfast.keep_ledger();
+
+CREATE OR REPLACE FUNCTION holdfast.book(
+    p_kind text, p_from text, p_to text, p_amount_msat bigint, p_reference text,
+    p_block_height bigint DEFAULT NULL, p_reversal boolean DEFAULT false
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF p_amount_msat <> 0 THEN
+        INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, block_height, reversal)
+        VALUES (p_kind, p_from, p_to, p_amount_msat, p_reference, p_block_height, p_reversal);
+    END IF;
+END
+$$;
+COMMENT ON FUNCTION holdfast.book IS 'Adds an entry to the ledger, unless its amount is zero or null.';
+
+CREATE OR REPLACE FUNCTION holdfast.book_part() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    payment text := encode(NEW.payment_id, 'hex');
+    account text;
+BEGIN
+    -- An outbound part names its channel by a short id. The leader records whose each one is.
+    IF NEW.direction = 'outbound' THEN
+        SELECT encode(k.value, 'hex') INTO account FROM holdfast.kv k
+            WHERE k.primary_namespace = 'ledger-short-ids' AND k.secondary_namespace = '' AND k.key = NEW.channel;
+    END IF;
+    account := 'channel:' || COALESCE(account, NEW.channel, 'unknown');
+    IF NEW.direction = 'outbound' THEN
+        PERFORM holdfast.book('sent', account, 'outside', NEW.amount_msat, payment);
+        PERFORM holdfast.book('routing-fee', account, 'outside', NEW.fee_msat, payment);
+        RETURN NULL;
+    END IF;
+    PERFORM holdfast.book('received', 'outside', account, NEW.amount_msat, payment);
+    INSERT INTO holdfast.paid_twice
+        SELECT p.payment_id, p.amount_msat, parts.msat FROM holdfast.payments p,
+            (SELECT sum(t.amount_msat) AS msat FROM holdfast.payment_parts t
+             WHERE t.payment_id = NEW.payment_id AND t.direction = 'inbound' AND t.outcome = 'succeeded') AS parts
+        WHERE p.payment_id = NEW.payment_id AND p.direction = 'inbound' AND parts.msat > p.amount_msat
+        ON CONFLICT (payment_hash) DO UPDATE SET received_msat = EXCLUDED.received_msat;
+    RETURN NULL;
+END
+$$;
+CREATE OR REPLACE TRIGGER book_part AFTER INSERT ON holdfast.payment_parts
+    FOR EACH ROW WHEN (NEW.outcome = 'succeeded') EXECUTE FUNCTION holdfast.book_part();
+
+CREATE OR REPLACE FUNCTION holdfast.book_forward() RETURNS trigger LANGUAGE plpgsql AS $$
+DECLARE
+    incoming text := 'channel:' || encode(NEW.incoming_channel, 'hex');
+    outgoing text := 'channel:' || encode(NEW.outgoing_channel, 'hex');
+BEGIN
+    PERFORM holdfast.book('forward', outgoing, incoming, NEW.amount_msat, NEW.sequence::text);
+    PERFORM holdfast.book('forward-fee', 'outside', incoming, NEW.fee_msat, NEW.sequence::text);
+    RETURN NULL;
+END
+$$;
+CREATE OR REPLACE TRIGGER book_forward AFTER INSERT ON holdfast.forwards FOR EACH ROW EXECUTE FUNCTION holdfast.book_forward();

@@ -1,0 +1,149 @@
+-- Our own Lightning payments, and forwards. A payment has one row, which shows its newest attempt. When another attempt
+-- begins, the idempotency keys of the failed one keep a copy of the row.
+
+CREATE OR REPLACE FUNCTION holdfast.apply_payment(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    id bytea := (e->>'payment_id')::bytea;
+BEGIN
+    -- A new attempt with the hash of a failed payment may pay somebody else, so it inherits the label only if it pays the
+    -- same invoice. Only the beginning of an attempt and a success have an amount. An internal payment is both, and has an
+    -- invoice. The trigger `keep_failed_attempt` gives the old row to its keys.
+    IF e->>'direction' = 'outbound' AND e->>'amount_msat' IS NOT NULL
+        AND (e->>'status' <> 'succeeded' OR e->>'invoice' IS NOT NULL)
+    THEN
+        UPDATE holdfast.payments p SET
+            kind = e->>'kind', invoice = e->>'invoice', metadata = (e->>'metadata')::bytea,
+            label = CASE WHEN lower(p.invoice) = lower(e->>'invoice') THEN p.label END
+        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'failed';
+    END IF;
+    IF e->>'direction' = 'outbound' AND e->>'status' = 'pending' AND EXISTS (
+        SELECT FROM holdfast.payments p
+        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'succeeded')
+    THEN
+        -- Nothing of this batch is written, so nothing of it leaves the replica either.
+        RAISE EXCEPTION 'a payment that succeeded was begun again';
+    END IF;
+    -- What succeeded is final. Nor does a payment of another kind, such as a keysend by somebody who knows the
+    -- preimage, touch the row of an invoice of ours.
+    INSERT INTO holdfast.payments AS p
+        (payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure, invoice, offer,
+         label, metadata, payer_note, cancel_height)
+    VALUES (id, (e->>'payment_hash')::bytea, e->>'direction', e->>'kind', e->>'status',
+            (e->>'amount_msat')::bigint, (e->>'fee_msat')::bigint, (e->>'preimage')::bytea,
+            CASE e->>'status' WHEN 'failed' THEN e->>'failure' END, e->>'invoice',
+            COALESCE(e->>'offer', (SELECT o.offer FROM holdfast.offers o WHERE o.offer_id = (e->>'offer_id')::bytea)),
+            e->>'label', (e->>'metadata')::bytea, e->>'payer_note', (e->>'cancel_height')::bigint)
+    ON CONFLICT (payment_id, direction) DO UPDATE SET
+        status = EXCLUDED.status,
+        payment_hash = COALESCE(EXCLUDED.payment_hash, p.payment_hash),
+        amount_msat = COALESCE(EXCLUDED.amount_msat, p.amount_msat),
+        fee_msat = COALESCE(EXCLUDED.fee_msat, p.fee_msat),
+        preimage = COALESCE(EXCLUDED.preimage, p.preimage),
+        invoice = COALESCE(EXCLUDED.invoice, p.invoice),
+        offer = COALESCE(EXCLUDED.offer, p.offer),
+        label = COALESCE(EXCLUDED.label, p.label),
+        metadata = COALESCE(EXCLUDED.metadata, p.metadata),
+        payer_note = COALESCE(EXCLUDED.payer_note, p.payer_note),
+        cancel_height = COALESCE(EXCLUDED.cancel_height, p.cancel_height),
+        failure = CASE EXCLUDED.status WHEN 'failed' THEN COALESCE(EXCLUDED.failure, p.failure) END,
+        updated_at = now()
+    WHERE p.status <> 'succeeded' AND (p.direction = 'outbound' OR p.kind = EXCLUDED.kind)
+        AND (p.status <> EXCLUDED.status OR p.failure IS DISTINCT FROM COALESCE(EXCLUDED.failure, p.failure)
+            OR (p.payment_hash, p.amount_msat, p.fee_msat, p.preimage, p.invoice, p.offer, p.label, p.metadata,
+            p.payer_note, p.cancel_height) IS DISTINCT FROM
+           (COALESCE(EXCLUDED.payment_hash, p.payment_hash), COALESCE(EXCLUDED.amount_msat, p.amount_msat),
+            COALESCE(EXCLUDED.fee_msat, p.fee_msat), COALESCE(EXCLUDED.preimage, p.preimage),
+            COALESCE(EXCLUDED.invoice, p.invoice), COALESCE(EXCLUDED.offer, p.offer),
+            COALESCE(EXCLUDED.label, p.label), COALESCE(EXCLUDED.metadata, p.metadata),
+            COALESCE(EXCLUDED.payer_note, p.payer_note), COALESCE(EXCLUDED.cancel_height, p.cancel_height)));
+    IF COALESCE(e->>'sealed_preimage', e->>'custom_records', e->>'heights') IS NOT NULL THEN
+        UPDATE holdfast.payments p SET
+            sealed_preimage = COALESCE((e->>'sealed_preimage')::bytea, p.sealed_preimage),
+            custom_records = COALESCE((e->>'custom_records')::jsonb, p.custom_records),
+            heights = COALESCE((e->>'heights')::jsonb, p.heights)
+        WHERE p.payment_id = id AND p.direction = e->>'direction' AND p.status <> 'succeeded';
+    END IF;
+    -- The obstacle belongs to the failure that was just written. It begins no attempt, so it has its own statement.
+    IF e->>'direction' = 'outbound' AND e->>'status' = 'failed' THEN
+        UPDATE holdfast.payments p SET obstacle = e->>'obstacle'
+        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'failed'
+            AND p.obstacle IS DISTINCT FROM e->>'obstacle';
+    END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION holdfast.keep_failed_attempt() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    -- The key of the new attempt is written after its row.
+    UPDATE holdfast.payment_keys SET failed_attempt = to_jsonb(OLD)
+        WHERE payment_id = OLD.payment_id AND failed_attempt IS NULL;
+    RETURN NULL;
+END
+$$;
+-- An attempt begins as pending or failed. A success right after a failure would be that of the same attempt.
+CREATE OR REPLACE TRIGGER keep_failed_attempt AFTER UPDATE OF status, kind ON holdfast.payments
+    FOR EACH ROW WHEN (OLD.direction = 'outbound' AND OLD.status = 'failed' AND NEW.status <> 'succeeded')
+    EXECUTE FUNCTION holdfast.keep_failed_attempt();
+
+-- A client that follows the index of payments has passed the failure, and would miss its retry. Lists go by both columns.
+CREATE OR REPLACE FUNCTION holdfast.number_retry() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    NEW.sequence := nextval(pg_get_serial_sequence('holdfast.payments', 'sequence'));
+    NEW.created_at := now();
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER number_retry BEFORE UPDATE OF status ON holdfast.payments
+    FOR EACH ROW WHEN (OLD.direction = 'outbound' AND OLD.status = 'failed' AND NEW.status <> 'failed')
+    EXECUTE FUNCTION holdfast.number_retry();
+
+-- When a BOLT 11 invoice expires, in seconds since the Unix epoch. Anything else never does. An index calls this for each
+-- new row, so it must not fail for any text.
+CREATE OR REPLACE FUNCTION holdfast.expires_s(invoice text) RETURNS numeric LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE COST 10000 AS $$
+DECLARE
+    digits CONSTANT text := 'qpzry9x8gf2tvdw0s3jn54khce6mua7l';
+    never CONSTANT numeric := 2::numeric ^ 64;
+    -- Five bits for each character: the time, tagged fields, and 110 characters of signature and checksum.
+    body bytea := convert_to(substring(invoice COLLATE "C" FROM '^ln(?:bc|tb|sb)[0-9a-z]*1([02-9a-z]*)$'), 'UTF8');
+    fields_end integer := length(body) - 110;
+    at integer := 7;
+    size integer;
+    made_s numeric := 0;
+    lifetime_s numeric := 0;
+BEGIN
+    IF body IS NULL OR fields_end < at THEN
+        RETURN never;
+    END IF;
+    FOR i IN 0..6 LOOP
+        made_s := made_s * 32 + strpos(digits, chr(get_byte(body, i))) - 1;
+    END LOOP;
+    WHILE at + 3 <= fields_end LOOP
+        size := greatest(0, 32 * strpos(digits, chr(get_byte(body, at + 1))) + strpos(digits, chr(get_byte(body, at + 2))) - 33);
+        EXIT WHEN at + 3 + size > fields_end;
+        IF get_byte(body, at) = ascii('x') THEN
+            FOR i IN at + 3..at + 2 + least(size, 13) LOOP
+                lifetime_s := lifetime_s * 32 + strpos(digits, chr(get_byte(body, i))) - 1;
+            END LOOP;
+            RETURN made_s + lifetime_s;
+        END IF;
+        at := at + 3 + size;
+    END LOOP;
+    RETURN made_s + 3600;
+END
+$$;
+
+-- A forward whose incoming channel has closed has no fee, and LDK reports it again after each restart. Duplicates are
+-- detected by the two channels and the amount in satoshi, because the reported amount lacks its last three digits if
+-- the HTLC was claimed on chain.
+CREATE OR REPLACE FUNCTION holdfast.skip_repeated_forward() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF EXISTS (SELECT FROM holdfast.forwards
+               WHERE incoming_channel = NEW.incoming_channel AND outgoing_channel = NEW.outgoing_channel
+                 AND amount_msat / 1000 IS NOT DISTINCT FROM NEW.amount_msat / 1000) THEN
+        RETURN NULL;
+    END IF;
+    RETURN NEW;
+END
+$$;
+CREATE OR REPLACE TRIGGER skip_repeated_forward BEFORE INSERT ON holdfast.forwards
+    FOR EACH ROW WHEN (NEW.fee_msat IS NULL) EXECUTE FUNCTION holdfast.skip_repeated_forward();
