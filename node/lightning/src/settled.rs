@@ -16,6 +16,7 @@
 
 use std::{
     collections::HashSet,
+    iter,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -35,11 +36,14 @@ use tokio::{
 
 use crate::{
     calls::{Calls, pending::PendingSend},
-    commit::kv::BufferedKv,
+    commit::{kv::BufferedKv, stored},
     ledger::Ledger,
-    onchain::withdrawals::fate::{LISTED_BLOCKS, versions},
 };
 
+/// The namespace of replacements, by the txid that was replaced.
+pub const REPLACED: &str = "replaced";
+/// For how many blocks the balance lists a failed withdrawal: a week.
+pub const LISTED_BLOCKS: u32 = 1008;
 /// Payments wait during a move, so it comes only once in this many blocks.
 const BLOCKS_BETWEEN_MOVES: u32 = 36;
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -161,4 +165,9 @@ impl Settled {
         txids.extend(unconfirmed.chain(lost.map(|(txid, _)| txid)).flat_map(|txid| versions(&self.kv, txid)));
         txids
     }
+}
+
+/// A transaction, its newest replacement, the replacement of that, and so on. It ends at a damaged link.
+pub fn versions(kv: &BufferedKv, first: Txid) -> impl Iterator<Item = Txid> {
+    iter::successors(Some(first), |txid| stored::read(kv, REPLACED, &txid.to_string(), stored::text).ok()?)
 }

@@ -17,7 +17,6 @@ pub mod open_requests;
 mod payment_paths;
 pub mod payment_router;
 pub mod rapid_sync;
-pub mod routes;
 mod setbacks;
 
 pub use holdfast_proto::scid;

@@ -17,8 +17,6 @@ use lightning::{
     onion_message::{messenger::MessageSendInstructions, offers::OffersMessage},
 };
 
-use crate::ldk::ChannelManager;
-
 type Message = (OffersMessage, MessageSendInstructions);
 
 /// The requests for invoices that have got no answer yet.
@@ -42,13 +40,12 @@ struct Request {
 
 impl OpenRequests {
     /// Repeats the request of each payment that still waits for its invoice, and forgets the others.
-    pub fn tick(&self, manager: &ChannelManager) {
+    pub fn tick(&self, recent: Vec<RecentPaymentDetails>) {
         let awaiting = |payment| match payment {
             RecentPaymentDetails::AwaitingInvoice { payment_id } => Some(payment_id),
             _ => None,
         };
-        // LDK holds its own locks when it asks for reply paths, so it must not be called under ours.
-        let waiting: HashSet<_> = manager.list_recent_payments().into_iter().filter_map(awaiting).collect();
+        let waiting: HashSet<_> = recent.into_iter().filter_map(awaiting).collect();
         let State { requests, due } = &mut *self.state();
         requests.retain(|id, _| waiting.contains(id));
         due.clear();

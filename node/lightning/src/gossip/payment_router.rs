@@ -31,7 +31,7 @@ use lightning::{
     util::ser::{Readable, Writeable},
 };
 
-use super::{log_pause::LogPause, payment_paths::hops_to_us, routes::ASKED_CLTV_DELTA, setbacks::Setbacks};
+use super::{log_pause::LogPause, payment_paths::hops_to_us, setbacks::Setbacks};
 use crate::{
     channels::{
         close_limits::CloseLimits,
@@ -50,6 +50,13 @@ thread_local! {
     /// The last question of LDK that got no route for lack of a request.
     static DECLINED: RefCell<Option<RouteParameters>> = const { RefCell::new(None) };
 }
+
+/// How many blocks our invoices and offers ask a payer to leave us, unless an operator names a number.
+///
+/// If a peer goes offline just after we claim its payment, LDK force-closes the channel 36 blocks before the HTLC expires.
+/// So this gives the peer 108 blocks to come back. We still accept LDK's minimum, because programs that build their own
+/// routes may not read the invoice.
+pub const ASKED_CLTV_DELTA: u16 = 144;
 
 /// No channel has this short id, and LDK does not use it as an alias.
 const NO_CHANNEL: u64 = 0;

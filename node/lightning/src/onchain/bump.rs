@@ -15,13 +15,16 @@ use super::{
     errors::wallet_error,
     labels::{self, Kind},
     publish::ReservedCoins,
-    withdrawals::{fate::versions, origins},
+    withdrawals::origins,
 };
-use crate::calls::{
-    idempotency::{Asked, Key},
-    mempool::unavailable,
-    parse,
-    pending::SendDetails,
+use crate::{
+    calls::{
+        idempotency::{Asked, Key},
+        mempool::unavailable,
+        parse,
+        pending::SendDetails,
+    },
+    settled::versions,
 };
 
 impl Onchain {

@@ -14,6 +14,7 @@ pub mod offer_gate;
 pub mod offers;
 pub mod receiving;
 pub mod records;
+pub mod routes;
 pub mod sending;
 
 use std::sync::Arc;

@@ -28,11 +28,7 @@ use lightning::{
 use lightning_invoice::SignedRawBolt11Invoice;
 
 use super::expiry;
-use crate::{
-    calls::parse,
-    clock::unix_now,
-    gossip::{routes::obstacle_message, scid},
-};
+use crate::{calls::parse, clock::unix_now, gossip::scid, payments::routes::obstacle_message};
 
 /// Describes a sent payment that [lost commits](crate::restore) may have paid, although it has no row or a failed one.
 pub fn undecided_message(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {

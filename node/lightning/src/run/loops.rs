@@ -228,7 +228,7 @@ async fn tick_onion_messages(node: Arc<LightningNode>, onion_messenger: Arc<Onio
             onion_messenger.timer_tick_occurred();
             // LDK expects this for pings too, which only the fronts see.
             node.manager.message_received();
-            node.payments.offers.message_router.requests.tick(&node.manager);
+            node.payments.offers.message_router.requests.tick(node.manager.list_recent_payments());
         });
     }
 }

@@ -36,7 +36,7 @@ use super::{
     calls::{Calls, signed_order},
     channels::{Channels, recovery::keeper::Recoveries},
     gateways::Gateways,
-    gossip::{announcement::Announcement, intake::Intake, routes::Routes},
+    gossip::{announcement::Announcement, intake::Intake},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
     onchain::Onchain,
@@ -44,6 +44,7 @@ use super::{
     peers::{Peers, dialer::Dialer, fronts::FrontControl},
     quarantine::Quarantine,
 };
+use crate::payments::routes::Routes;
 
 /// A leader's node. Each of its public parts handles the operators' calls for one subject.
 pub struct LightningNode {

@@ -31,10 +31,7 @@ use crate::{
     },
     commit::committer::{Committer, LdkMachine},
     gateways::Gateways,
-    gossip::{
-        announcement::{Announcement, Announcer},
-        routes::Routes,
-    },
+    gossip::announcement::{Announcement, Announcer},
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     metrics::NodeMetrics,
@@ -42,6 +39,7 @@ use crate::{
     payments::{
         Payments,
         forwarding::{forwards::Forwards, screening::Screening},
+        routes::Routes,
     },
     peers::{Peers, blocklist::Blocklist, fronts::FrontControl},
     run::{

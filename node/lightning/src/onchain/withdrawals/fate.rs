@@ -2,7 +2,7 @@
 //!
 //! For one that may be old, first [recall its versions](crate::settled::Settled::recall_versions).
 
-use std::{collections::HashMap, iter};
+use std::collections::HashMap;
 
 use bitcoin::{Address, Amount, Script, ScriptBuf, Transaction, Txid};
 use holdfast_proto::error::Error;
@@ -13,18 +13,14 @@ use super::{origins::are_unrelated, state::Fate};
 use crate::{
     commit::{kv::BufferedKv, stored},
     onchain::{Onchain, errors::internal},
+    settled::{LISTED_BLOCKS, REPLACED, versions},
 };
 
 /// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
 /// is the script that receives the surplus if the payment has no change, and empty otherwise.
 const SENDS: &str = "sends";
-/// The namespace of replacements, by the txid that was replaced.
-const REPLACED: &str = "replaced";
 /// The namespace of the replacements that pay for several requests, by txid.
 const MERGES: &str = "merges";
-
-/// For how many blocks the balance lists a failed withdrawal: a week.
-pub(crate) const LISTED_BLOCKS: u32 = 1008;
 
 /// The transactions from which a repeated request gets its answer.
 pub(crate) struct Versions {
@@ -170,11 +166,6 @@ impl Onchain {
 /// Whether the wallet counts a later version of this transaction.
 pub(crate) fn is_replaced(kv: &BufferedKv, wallet: &Wallet, txid: Txid) -> bool {
     versions(kv, txid).skip(1).any(|later| wallet.knows(later))
-}
-
-/// A transaction, its newest replacement, the replacement of that, and so on. It ends at a damaged link.
-pub(crate) fn versions(kv: &BufferedKv, first: Txid) -> impl Iterator<Item = Txid> {
-    iter::successors(Some(first), |txid| stored::read(kv, REPLACED, &txid.to_string(), stored::text).ok()?)
 }
 
 /// Decides about a withdrawal if the wallet counts none of its `versions`, which are in the order of their creation.

@@ -25,7 +25,7 @@ use crate::{
     commit::queue::CommitLock,
     gossip::{
         hints::{parse_hop, route_hints},
-        routes::ASKED_CLTV_DELTA,
+        payment_router::ASKED_CLTV_DELTA,
     },
     payments::{bolt11::Draft, expiry::Expired, records::invoice_message},
 };

@@ -18,8 +18,7 @@ use lightning_invoice::Bolt11Invoice;
 
 use crate::{
     calls::{limits, parse},
-    gossip::routes::FINAL_CLTV_DELTA,
-    payments::bolt11,
+    payments::{bolt11, routes::FINAL_CLTV_DELTA},
 };
 
 /// For probes and quotes, which take a node id or an invoice. Sets no fee limit.

@@ -29,8 +29,8 @@ use crate::{
     calls::{limits, parse},
     channels::outbound::can_send,
     clock::unix_now,
-    gossip::{routes::FINAL_CLTV_DELTA, scid},
-    payments::records,
+    gossip::scid,
+    payments::{records, routes::FINAL_CLTV_DELTA},
 };
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);

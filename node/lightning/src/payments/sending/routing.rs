@@ -13,7 +13,8 @@ use lightning_invoice::RouteHint;
 
 use crate::{
     calls::{limits, parse},
-    gossip::{hints, routes::FINAL_CLTV_DELTA},
+    gossip::hints,
+    payments::routes::FINAL_CLTV_DELTA,
 };
 
 /// The size of an onion.

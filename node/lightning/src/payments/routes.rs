@@ -9,9 +9,9 @@ use holdfast_proto::{
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA, Obstacle};
 use lightning::routing::router::{Path, Payee, Route, RouteParameters};
 
-use super::scid;
 use crate::{
     calls::limits,
+    gossip::scid,
     ldk::{ChannelManager, Router},
 };
 
@@ -19,12 +19,6 @@ use crate::{
 /// travels.
 pub const FINAL_CLTV_DELTA: u32 = 42;
 
-/// How many blocks our invoices and offers ask a payer to leave us, unless an operator names a number.
-///
-/// If a peer goes offline just after we claim its payment, LDK force-closes the channel 36 blocks before the HTLC expires.
-/// So this gives the peer 108 blocks to come back. We still accept LDK's minimum, because programs that build their own
-/// routes may not read the invoice.
-pub const ASKED_CLTV_DELTA: u16 = 144;
 /// The longest route that fits into an onion, by LDK's count.
 const MOST_HOPS: u32 = 19;
 
