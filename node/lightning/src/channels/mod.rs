@@ -55,6 +55,7 @@ use self::{
 };
 use super::{
     calls::{Calls, outcomes::Outcomes, parse},
+    commit::kv::BufferedKv,
     ldk::{ChainMonitor, ChannelManager, Router},
     peers::{dialer::Dialer, gate::dust, restriction::Restriction},
     restore::{Doubt, Forgotten, Restore},
@@ -92,6 +93,16 @@ pub struct Channels {
     pub(crate) lost: BTreeSet<ChannelId>,
 }
 
+/// The parts of [`Channels`] that only operators' calls need.
+pub struct CallParts {
+    pub calls: Arc<Calls>,
+    pub network: Network,
+    pub kv: Arc<BufferedKv>,
+    pub outcomes: Arc<Outcomes>,
+    pub ceiling_sat: Option<u64>,
+    pub lost: BTreeSet<ChannelId>,
+}
+
 /// HTLCs in flight.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HtlcsInFlight {
@@ -104,6 +115,35 @@ pub struct HtlcsInFlight {
 }
 
 impl Channels {
+    /// Shares most of its parts with the handler of LDK's events.
+    pub fn new(events: &events::ChannelEvents, parts: CallParts) -> Self {
+        let CallParts { calls, network, kv, outcomes, ceiling_sat, lost } = parts;
+        Self {
+            calls,
+            network,
+            outcomes,
+            ceiling_sat,
+            lost,
+            prices: events.prices.clone(),
+            keys: events.keys.clone(),
+            manager: events.manager.clone(),
+            monitors: events.monitors.clone(),
+            wallet: events.wallet.clone(),
+            fees: events.fees.clone(),
+            dialer: events.dialer.clone(),
+            fundings: events.fundings.clone(),
+            router: events.router.clone(),
+            unfunded: events.unfunded.clone(),
+            history: events.history.clone(),
+            restore: events.restore.clone(),
+            reserve: events.reserve,
+            claims: events.fee_bumper.claims.clone(),
+            cold: cold::ColdWallet { network, keys: events.keys.clone(), indexes: kv.into() },
+            division_wanted: Notify::new(),
+            uptimes: Default::default(),
+        }
+    }
+
     pub fn list(&self) -> Vec<v1::Channel> {
         let mut channels: Vec<_> = self.manager.list_channels().iter().map(|c| self.message(c)).collect();
         channels.sort_by(|a, b| a.channel_id.cmp(&b.channel_id));

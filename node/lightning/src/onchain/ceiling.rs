@@ -23,7 +23,7 @@ impl Onchain {
         loop {
             sleep(LOOK).await;
             let height = block_in_place(|| self.wallet.best_block().height);
-            let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.channels.restore.admit());
+            let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.restore.admit());
             let is_calm = may_spend.is_ok() && !self.channels.claims.are_urgent();
             if is_calm
                 && seen.replace(height) != Some(height)

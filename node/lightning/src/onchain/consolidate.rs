@@ -74,7 +74,7 @@ impl Onchain {
             let last = stored::read_or_skip(&self.kv, namespace, name, stored::be_u32);
             // The lowest estimate, 1 sat/vB, is 253 sat for 1000 weight units.
             let is_due = rate <= most_sat_per_vb * 253 && last.is_none_or(|last| height >= last + PAUSE_BLOCKS);
-            let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.channels.restore.admit());
+            let may_spend = self.calls.must_run().and(self.calls.must_sign()).and(self.restore.admit());
             let is_calm = may_spend.is_ok() && !self.channels.claims.are_urgent();
             if !is_due || !is_calm || seen.replace(height) == Some(height) {
                 continue;

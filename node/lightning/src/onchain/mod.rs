@@ -25,6 +25,7 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
+use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
@@ -39,28 +40,68 @@ use super::{
     commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
     gateways::Gateways,
     precautions,
+    restore::Restore,
     settled::Settled,
 };
 
 /// The operators' calls for the on-chain wallet.
 pub struct Onchain {
-    pub(crate) calls: Arc<Calls>,
-    pub(crate) network: Network,
-    pub(crate) wallet: Arc<Wallet>,
-    pub(crate) signing_wallet: Arc<SigningWallet>,
-    pub(crate) consolidation_sat_per_vb: Option<u32>,
-    pub(crate) fees: Arc<FeeEstimates>,
-    pub(crate) bitcoind: Arc<Bitcoind>,
-    pub(crate) broadcaster: Arc<BufferedBroadcaster>,
-    pub(crate) kv: Arc<BufferedKv>,
-    pub(crate) gateways: Arc<Gateways>,
-    /// Says how much to reserve for the fees of closes.
-    pub(crate) channels: Arc<Channels>,
+    calls: Arc<Calls>,
+    network: Network,
+    wallet: Arc<Wallet>,
+    signing_wallet: Arc<SigningWallet>,
+    consolidation_sat_per_vb: Option<u32>,
+    fees: Arc<FeeEstimates>,
+    bitcoind: Arc<Bitcoind>,
+    broadcaster: Arc<BufferedBroadcaster>,
+    kv: Arc<BufferedKv>,
+    gateways: Arc<Gateways>,
+    keys: Arc<RemoteKeys>,
+    restore: Arc<Restore>,
+    channels: Arc<Channels>,
     pub settled: Arc<Settled>,
-    pub(crate) mempool_search: MempoolSearch,
+    mempool_search: MempoolSearch,
+}
+
+pub struct OnchainParts {
+    pub calls: Arc<Calls>,
+    pub network: Network,
+    pub wallet: Arc<Wallet>,
+    pub signing_wallet: Arc<SigningWallet>,
+    pub consolidation_sat_per_vb: Option<u32>,
+    pub fees: Arc<FeeEstimates>,
+    pub bitcoind: Arc<Bitcoind>,
+    pub broadcaster: Arc<BufferedBroadcaster>,
+    pub kv: Arc<BufferedKv>,
+    pub gateways: Arc<Gateways>,
+    pub keys: Arc<RemoteKeys>,
+    pub restore: Arc<Restore>,
+    /// Says how much to reserve for the fees of closes.
+    pub channels: Arc<Channels>,
+    pub settled: Arc<Settled>,
 }
 
 impl Onchain {
+    pub fn new(parts: OnchainParts) -> Self {
+        Self {
+            calls: parts.calls,
+            network: parts.network,
+            wallet: parts.wallet,
+            signing_wallet: parts.signing_wallet,
+            consolidation_sat_per_vb: parts.consolidation_sat_per_vb,
+            fees: parts.fees,
+            bitcoind: parts.bitcoind,
+            broadcaster: parts.broadcaster,
+            kv: parts.kv,
+            gateways: parts.gateways,
+            keys: parts.keys,
+            restore: parts.restore,
+            channels: parts.channels,
+            settled: parts.settled,
+            mempool_search: MempoolSearch::default(),
+        }
+    }
+
     pub async fn new_address(self: &Arc<Self>, request: v1::NewAddressRequest) -> Result<v1::WalletAddress, Error> {
         self.calls.must_run()?;
         let (form, what) = if request.taproot { (Form::Taproot, b"taproot") } else { (Form::P2wpkh, b"address") };
@@ -83,7 +124,7 @@ impl Onchain {
 
     /// Returns the index of a new receive address once it is durable.
     async fn reveal_address(&self, form: Form, key: Option<Key>) -> Result<u32, Error> {
-        block_in_place(|| precautions::check_address(&self.channels.keys))?;
+        block_in_place(|| precautions::check_address(&self.keys))?;
         // Every replica derives all addresses that were given out, and a restored wallet searches them in order.
         if self.addresses_left() == 0 {
             let why = format!(

@@ -62,7 +62,7 @@ impl Onchain {
     pub(super) async fn turn(&self) -> Turn<'_> {
         let turn = self.calls.turn_to_pay_out().await;
         let unsigned: Vec<_> = PendingSend::all(&self.kv).into_iter().filter(|it| !it.is_signed).collect();
-        let may_sign = !unsigned.is_empty() && self.channels.restore.may_sign_sends().await;
+        let may_sign = !unsigned.is_empty() && self.restore.may_sign_sends().await;
         for mut pending in unsigned {
             if may_sign && let Err(error) = self.resume_pending(&mut pending).await {
                 tracing::debug!(%error, txid = %pending.tx.compute_txid(), "cannot send a pending transaction");
@@ -79,7 +79,7 @@ impl Onchain {
         if PendingSend::exists(&self.kv, key) {
             drop(self.turn().await);
             self.calls.committed().await?;
-            self.channels.restore.witnessed().await;
+            self.restore.witnessed().await;
         }
         Ok(())
     }
@@ -95,7 +95,7 @@ impl Onchain {
             block_in_place(|| self.calls.queue().with_state(|locked| self.begin(locked, coins, details)))?;
         self.calls.committed().await?;
         // An operator may accept a loss during the wait, which ends it.
-        if !self.channels.restore.may_sign_sends().await || !pending.is_stored(&self.kv) {
+        if !self.restore.may_sign_sends().await || !pending.is_stored(&self.kv) {
             tracing::warn!(txid = %pending.tx.compute_txid(), "a transaction waits for the signers to record its commit");
             return Err(pending.error());
         }
@@ -128,14 +128,14 @@ impl Onchain {
             }
         }
         pending.put(locked, &self.kv);
-        self.channels.restore.renew_witness();
+        self.restore.renew_witness();
         reserved.kept = true;
         Ok(pending)
     }
 
     async fn resume_pending(&self, pending: &mut PendingSend) -> Result<(), Error> {
         self.calls.must_run()?;
-        self.channels.restore.admit()?;
+        self.restore.admit()?;
         // An operator may just have accepted a loss, which ends it.
         if !block_in_place(|| self.calls.queue().with_state(|_| pending.is_stored(&self.kv))) {
             return Ok(());
@@ -208,7 +208,7 @@ impl Onchain {
             }
             for prefix in owners {
                 // Random, because a key that a client has taken would fail the commit.
-                let request = self.channels.keys.get_secure_random_bytes();
+                let request = self.keys.get_secure_random_bytes();
                 let key = format!("{prefix}bumped:{}", hex::encode(request));
                 self.calls.queue().effect(Effect::PaymentKey { key, request, payment_id: txid.to_byte_array() });
             }
@@ -224,7 +224,7 @@ impl Onchain {
     async fn commit_sent(&self, signed: &PendingSend) -> Result<(), Error> {
         self.calls.committed().await?;
         signed.delete(&self.kv);
-        self.channels.restore.witnessed().await;
+        self.restore.witnessed().await;
         Ok(())
     }
 
@@ -233,8 +233,8 @@ impl Onchain {
         block_in_place(|| self.calls.queue().with_state(|locked| self.forget(locked, pending)));
         if pending.details.withdrawal.is_some() {
             // A client may refund it now, and an older copy of the database would still send it.
-            self.channels.restore.failed();
-            self.channels.restore.failures_witnessed().await?;
+            self.restore.failed();
+            self.restore.failures_witnessed().await?;
         }
         self.calls.committed().await
     }

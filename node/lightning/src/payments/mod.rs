@@ -2,6 +2,7 @@
 //!
 //! Uses `commit`, `calls`, `gateways`, `gossip` and `peers`, and LDK's channel manager.
 
+pub mod assemble;
 mod bolt11;
 mod bolt12;
 mod bolt12_errors;

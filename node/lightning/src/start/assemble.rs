@@ -2,7 +2,6 @@
 
 mod channels;
 mod common;
-mod payments;
 mod peers;
 
 use std::sync::Arc;
@@ -35,9 +34,10 @@ use crate::{
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     metrics::NodeMetrics,
-    onchain::{Onchain, withdrawals::fate::is_replaced},
+    onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced},
     payments::{
         Payments,
+        assemble::PaymentParts,
         forwarding::{forwards::Forwards, screening::Screening},
         routes::Routes,
     },
@@ -119,7 +119,8 @@ impl LightningNode {
         let channel_parts = ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost };
         let (channels, channel_events) = channels::assemble(&common, &peers.dialer, channel_parts)?;
         let gateways = Arc::new(Gateways::new(common.calls.clone(), shared.kv.clone(), restore.clone(), parts.term));
-        let (payments, payment_events) = payments::assemble(&common, &peers.dialer, &gateways, forwards)?;
+        let (payments, payment_events) =
+            Payments::load(&common.core.records, payment_parts(&common, &peers, &gateways, forwards))?;
         if restore.behind().is_some() {
             // Before the rows of the blocks that the node has just caught up with.
             shared.queue.pending().effects.insert(0, Effect::CommitsLost);
@@ -217,6 +218,36 @@ fn ledger(common: &Common, journal: WarmJournal) -> Arc<Ledger> {
     Arc::new(block_in_place(|| Ledger::load(parts, journal)))
 }
 
+fn payment_parts(
+    common: &Common,
+    peers: &PeerGroup,
+    gateways: &Arc<Gateways>,
+    forwards: Arc<Forwards>,
+) -> PaymentParts {
+    let Core { shared, memory, routing, manager, restore, .. } = &common.core;
+    PaymentParts {
+        network: shared.network,
+        keys: shared.keys.clone(),
+        bitcoind: shared.bitcoind.clone(),
+        queue: shared.queue.clone(),
+        kv: shared.kv.clone(),
+        manager: manager.clone(),
+        router: routing.router.clone(),
+        message_router: routing.message_router.clone(),
+        dialer: peers.dialer.clone(),
+        calls: common.calls.clone(),
+        outcomes: common.outcomes.clone(),
+        gateways: gateways.clone(),
+        restore: restore.clone(),
+        quarantine: common.quarantine.clone(),
+        closed: common.closed.clone(),
+        forwards,
+        holds: memory.holds.clone(),
+        known_offers: memory.offers.clone(),
+        metrics: common.metrics.clone(),
+    }
+}
+
 fn onchain(
     common: &Common,
     gateways: &Arc<Gateways>,
@@ -225,7 +256,7 @@ fn onchain(
     consolidation_sat_per_vb: Option<u32>,
 ) -> Arc<Onchain> {
     let Core { shared: Shared { network, fees, bitcoind, kv, broadcaster, .. }, wallet, memory, .. } = &common.core;
-    Arc::new(Onchain {
+    Arc::new(Onchain::new(OnchainParts {
         calls: common.calls.clone(),
         gateways: gateways.clone(),
         network: *network,
@@ -238,8 +269,9 @@ fn onchain(
         kv: kv.clone(),
         channels: channels.clone(),
         settled,
-        mempool_search: Default::default(),
-    })
+        keys: common.core.shared.keys.clone(),
+        restore: common.core.restore.clone(),
+    }))
 }
 
 /// The groups that serve operators' calls.

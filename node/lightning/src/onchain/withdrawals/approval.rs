@@ -65,9 +65,9 @@ impl Onchain {
     async fn drive(self: Arc<Self>, key: String, places: Arc<Semaphore>) {
         while let Some(it) = Withdrawal::get(&self.kv, &key).ok().flatten().filter(Withdrawal::may_be_sent) {
             let (began, place) = (Instant::now(), places.acquire().await);
-            if self.calls.must_run().and(self.channels.restore.admit()).is_ok()
+            if self.calls.must_run().and(self.restore.admit()).is_ok()
                 && let Err(error) = self.resume(&key, it.token).await
-                && let Err(error) = self.change_withdrawal(&key, |it| note(it, &self.channels.restore, error))
+                && let Err(error) = self.change_withdrawal(&key, |it| note(it, &self.restore, error))
             {
                 tracing::error!(%error, "cannot record the state of a withdrawal");
             }
@@ -128,7 +128,7 @@ impl Onchain {
             label: request.label.clone(),
             ..Withdrawal::default()
         };
-        note(&mut new, &self.channels.restore, pending.clone());
+        note(&mut new, &self.restore, pending.clone());
         let store = |locked: &CommitLock<'_>| {
             match Withdrawal::get(&self.kv, &request.idempotency_key)? {
                 Some(it) if !it.may_be_sent() => return Err(it.error()),

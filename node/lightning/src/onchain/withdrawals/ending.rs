@@ -57,7 +57,7 @@ impl Onchain {
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             // Only the key of a failed withdrawal has its request as its result.
             None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
-                if self.channels.restore.is_undecided() {
+                if self.restore.is_undecided() {
                     return Err(may_be_done(MAY_BE_LOST));
                 }
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
@@ -73,7 +73,7 @@ impl Onchain {
             return Ok(());
         }
         self.calls.committed().await?;
-        let restore = &self.channels.restore;
+        let restore = &self.restore;
         restore.failed();
         restore.failures_witnessed().await?;
         self.must_have_searched().await?;
@@ -188,6 +188,6 @@ impl Onchain {
         let cost_sat = if it.state == Status::Failed { 0 } else { it.amount_sat + it.fee_sat };
         self.gateways.charge_withdrawal(it.token.as_deref(), &it.key, cost_sat);
         // An older copy of the database would send it.
-        self.channels.restore.changed();
+        self.restore.changed();
     }
 }

@@ -105,7 +105,7 @@ impl Onchain {
     /// Commits at most one event for each withdrawal, and returns whether there was any.
     async fn report_changes(&self, resting: &mut HashSet<String>) -> Result<bool, Error> {
         self.calls.must_run()?;
-        self.channels.restore.admit()?;
+        self.restore.admit()?;
         let reports: Vec<Report> = block_in_place(|| {
             let names = self.kv.names(NAMESPACE).into_iter().filter(|name| !resting.contains(name));
             let all = names.filter_map(|name| stored::read_or_skip(&self.kv, NAMESPACE, &name, stored::json::<Report>));
@@ -125,7 +125,7 @@ impl Onchain {
         for report in next {
             // A client refunds after this event.
             if report.event == Step::DoubleSpent
-                && (self.channels.restore.is_undecided() || self.admit_withdrawal().await.is_err())
+                && (self.restore.is_undecided() || self.admit_withdrawal().await.is_err())
             {
                 continue;
             }

@@ -21,7 +21,7 @@ impl Onchain {
     /// Asks the signers only if the database has lost commits, and has neither the key nor a pending transaction.
     pub(super) async fn load(&self, request: &Request) -> Result<Facts, Error> {
         let mut facts = self.load_stored(request).await?;
-        if matches!(facts.key, KeyFact::Unused) && self.channels.restore.loss_accepted_ms().is_some() {
+        if matches!(facts.key, KeyFact::Unused) && self.restore.loss_accepted_ms().is_some() {
             facts.order = self.load_order(request).await?;
         }
         Ok(facts)
@@ -48,7 +48,7 @@ impl Onchain {
     }
 
     pub(super) async fn load_order(&self, request: &Request) -> Result<OrderFacts, Error> {
-        let (restore, order) = (&self.channels.restore, &request.message.order);
+        let (restore, order) = (&self.restore, &request.message.order);
         let loss = restore.loss_accepted_ms().map(|_| Loss {
             may_hide_request: order.is_empty() && request.key.is_some() && restore.is_undecided(),
             is_undecided: restore.is_undecided(),

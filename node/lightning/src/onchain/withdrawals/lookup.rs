@@ -35,7 +35,7 @@ const PATIENCE: Duration = Duration::from_secs(10);
 impl Onchain {
     pub async fn get_withdrawal(self: &Arc<Self>, request: v1::GetWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
         self.calls.must_run()?;
-        self.channels.restore.admit()?;
+        self.restore.admit()?;
         let key = Key::parse(&request.idempotency_key, &[])?;
         let key = key.ok_or_else(|| Error::misuse("idempotency_key", "is missing"))?;
         if let Some(found) = self.look_up(&key.key).await?.filter(|found| !is_failure(found)) {
@@ -97,7 +97,7 @@ impl Onchain {
 
     /// Fails unless a client may refund the key, which has either failed or is unknown.
     async fn must_be_final(&self, key: &str, has_failed: bool) -> Result<(), Error> {
-        let restore = &self.channels.restore;
+        let restore = &self.restore;
         restore.failures_witnessed().await?;
         // The signers' answer or the mempool may just have shown that the node is an old image.
         self.admit_withdrawal().await?;
@@ -120,7 +120,7 @@ impl Onchain {
 
     /// Remembers that a request was refused, and so that lost commits have not sent it.
     pub(super) fn note_refused(&self, key: &str) {
-        if let Some(loss) = self.channels.restore.loss_accepted_ms()
+        if let Some(loss) = self.restore.loss_accepted_ms()
             && !key.is_empty()
         {
             self.kv.put(REFUSED, &record_name(key), loss.to_be_bytes().to_vec());
@@ -129,7 +129,7 @@ impl Onchain {
 
     /// Deletes the records of [`Self::note_refused`] once no loss is recent.
     pub(super) fn forget_refused(&self) {
-        if self.channels.restore.loss_accepted_ms().is_none() {
+        if self.restore.loss_accepted_ms().is_none() {
             self.kv.names(REFUSED).iter().for_each(|name| self.kv.stage_delete(REFUSED, name));
         }
     }
@@ -139,7 +139,7 @@ impl Onchain {
     /// The key itself stays unused. Only the signers know all versions of that transaction, so each repeat must ask them.
     pub(super) async fn note_found(&self, key: &str, txid: Txid) -> Result<(), Error> {
         if key.is_empty()
-            || self.channels.restore.loss_accepted_ms().is_none()
+            || self.restore.loss_accepted_ms().is_none()
             || !matches!(self.calls.use_of(key).await?, KeyUse::Free | KeyUse::Waited)
         {
             return Ok(());

@@ -62,11 +62,11 @@ impl Onchain {
     /// Fails if the node is held, or cannot tell yet whether it must be.
     pub(super) async fn admit_withdrawal(&self) -> Result<(), Error> {
         self.must_have_searched().await?;
-        if self.channels.restore.has_only_unknown_payment() {
+        if self.restore.has_only_unknown_payment() {
             // A deposed leader does not know the payments of the next one. It must send its caller there.
             self.calls.committed().await?;
         }
-        self.channels.restore.admit()
+        self.restore.admit()
     }
 
     /// Searches the mempool for spends of the wallet's coins, unless this leader has done so.

@@ -6,16 +6,14 @@ use std::{
 };
 
 use lightning::ln::types::ChannelId;
-use tokio::sync::Notify;
 
 use super::{common::Common, peers::PeerGroup};
 use crate::{
     calls::pending::PendingSend,
     channels::{
-        Channels,
+        CallParts, Channels,
         acceptance::Acceptance,
         backup::{ChannelBackups, ChannelKeys, returned::ReturnedBackups},
-        cold::ColdWallet,
         events::ChannelEvents,
         fee_bumper::FeeBumper,
         fundings::{FundingParts, Fundings},
@@ -54,7 +52,7 @@ pub fn assemble(
     let prices = Arc::new(Prices { manager: manager.clone(), kv: kv.clone() });
     let fundings = fundings(common)?;
     let events = ChannelEvents {
-        prices: prices.clone(),
+        prices,
         manager: manager.clone(),
         monitors: chain_monitor.clone(),
         queue: queue.clone(),
@@ -65,7 +63,7 @@ pub fn assemble(
         fee_bumper: fee_bumper(common),
         sweeper: sweeper.clone(),
         unfunded: unfunded.clone(),
-        history: history.clone(),
+        history,
         restore: restore.clone(),
         dialer: dialer.clone(),
         backups,
@@ -78,31 +76,15 @@ pub fn assemble(
     };
     let pending = PendingSend::all(kv).into_iter().filter(|it| !it.is_signed).flat_map(|it| it.coins);
     wallet.release_all_but(&pending.chain(fundings.coins()).collect());
-    let channels = Arc::new(Channels {
-        prices,
+    let parts = CallParts {
         calls: calls.clone(),
         network: *network,
-        keys: keys.clone(),
-        manager: manager.clone(),
-        monitors: chain_monitor.clone(),
-        wallet: wallet.clone(),
-        fees: fees.clone(),
-        dialer: dialer.clone(),
+        kv: kv.clone(),
         outcomes: outcomes.clone(),
-        fundings,
-        cold: ColdWallet { network: *network, keys: keys.clone(), indexes: kv.clone().into() },
         ceiling_sat,
-        router: routing.router.clone(),
-        unfunded: unfunded.clone(),
-        history,
-        restore: restore.clone(),
-        reserve,
-        claims: events.fee_bumper.claims.clone(),
-        division_wanted: Notify::new(),
-        uptimes: Default::default(),
         lost,
-    });
-    Ok((channels, events))
+    };
+    Ok((Arc::new(Channels::new(&events, parts)), events))
 }
 
 fn fundings(common: &Common) -> Result<Arc<Fundings>, StartError> {
