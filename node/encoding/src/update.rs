@@ -1,6 +1,6 @@
 //! The steps of a monitor update, as `ChannelMonitorUpdate::write` encodes them.
 //!
-//! Its tests are in `node/lightning/src/commit/update_tests.rs`.
+//! Its tests are in `node/commit/src/update_tests.rs`.
 
 use bitcoin::Txid;
 use lightning::{

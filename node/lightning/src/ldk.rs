@@ -3,18 +3,15 @@
 use std::sync::Arc;
 
 use holdfast_chain::FeeEstimates;
+use holdfast_commit::{
+    broadcaster::BufferedBroadcaster, close_watch::CloseWatch, kv::BufferedKv, persister::BufferedPersister,
+    policy_signatures::PolicySigner,
+};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use holdfast_wallet::Wallet;
 use lightning::{chain::Filter, routing::gossip, util::sweep::OutputSweeperSync};
 
-use super::{
-    commit::{
-        broadcaster::BufferedBroadcaster, close_watch::CloseWatch, kv::BufferedKv, persister::BufferedPersister,
-        policy_signatures::PolicySigner,
-    },
-    logger::TracingLogger,
-    sweeps::Sweeps,
-};
+use super::{logger::TracingLogger, sweeps::Sweeps};
 
 pub type Logger = Arc<TracingLogger>;
 

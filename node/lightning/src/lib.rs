@@ -19,7 +19,6 @@
 pub mod calls;
 pub mod channels;
 mod clock;
-pub mod commit;
 pub mod gateways;
 pub mod gossip;
 pub mod ldk;

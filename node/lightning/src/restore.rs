@@ -32,6 +32,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::Reader;
 use holdfast_proto::{
     error::Error,
@@ -44,10 +45,7 @@ use tokio::{
 };
 
 pub use self::may_be_done::{GUARD_BEHIND, is_guard_behind, may_be_done};
-use crate::{
-    clock::since_epoch,
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
-};
+use crate::clock::since_epoch;
 
 /// The rule that refuses requests while the node is held.
 pub const DATABASE_BEHIND: &str = "database-behind";

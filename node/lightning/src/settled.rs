@@ -25,6 +25,7 @@ use std::{
 };
 
 use bitcoin::{Block, Transaction, Txid};
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
 use holdfast_wallet::Wallet;
@@ -36,7 +37,6 @@ use tokio::{
 
 use crate::{
     calls::{Calls, pending::PendingSend},
-    commit::{kv::BufferedKv, stored},
     ledger::Ledger,
 };
 

@@ -117,8 +117,9 @@ impl Turns {
 mod tests {
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
+    use holdfast_commit::queue::CommitQueue;
+
     use super::*;
-    use crate::commit::queue::CommitQueue;
 
     #[test]
     fn a_key_belongs_to_one_request() {

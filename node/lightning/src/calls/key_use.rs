@@ -4,6 +4,7 @@
 //! money has moved, or still can, gets neither answer, even if the request differs or the client uses the wrong lookup.
 
 use bitcoin::{Txid, hashes::Hash};
+use holdfast_commit::kv::BufferedKv;
 use holdfast_model::{Direction, KeyRow, PaymentRow, PaymentStatus, Reader};
 use holdfast_proto::{
     doubt::{KEY_IN_USE, MayBeDone},
@@ -16,7 +17,6 @@ use super::{
     idempotency::fingerprint,
     pending::{self, PendingSend},
 };
-use crate::commit::kv::BufferedKv;
 
 /// The namespace of the withdrawals that have waited for approval. A trigger in the database turns each new state into an
 /// event.

@@ -20,6 +20,7 @@ use std::{
     },
 };
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
@@ -37,7 +38,6 @@ use self::{
     idempotency::{Asked, Key, Turns},
     key_use::KeyUse,
 };
-use crate::commit::{kv::BufferedKv, queue::CommitQueue};
 
 /// Everything that executes operators' requests must share one instance.
 pub struct Calls {

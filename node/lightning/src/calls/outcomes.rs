@@ -7,9 +7,8 @@ use std::{
 };
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_commit::queue::{CommitLock, CommitQueue};
 use tokio::sync::watch;
-
-use crate::commit::queue::{CommitLock, CommitQueue};
 
 /// The waiting calls, by payment id or by the name of a channel.
 #[derive(Default)]

@@ -1,11 +1,11 @@
 //! The records of the wallet's transactions that the signers may have signed, and that are not durably sent yet.
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid};
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_proto::error::Error;
 use serde::{Deserialize, Serialize};
 
 use super::{idempotency::Key, key_use::record_name};
-use crate::commit::{kv::BufferedKv, queue::CommitLock, stored};
 
 pub(super) const NAMESPACE: &str = "pending-sends";
 

@@ -6,6 +6,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::closing;
 use holdfast_signer_client::with_slots;
 use lightning::{
@@ -22,7 +23,7 @@ use super::{
     screeners::Requested,
     user_id,
 };
-use crate::{commit::queue::CommitLock, peers::gate::fee_rates, precautions};
+use crate::{peers::gate::fee_rates, precautions};
 
 impl ChannelEvents {
     pub(super) fn requested(&self, asked: Requested) {

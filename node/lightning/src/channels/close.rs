@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Script, Transaction};
 use holdfast_chain::MAX_FEE_RATE;
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_proto::{error::Error, node::v1};
 use lightning::{
@@ -17,7 +18,7 @@ use super::{
     Channels,
     open::{misuse, sat_per_kw},
 };
-use crate::{calls::parse, commit::queue::CommitLock};
+use crate::calls::parse;
 
 /// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
 /// cannot change its destination.

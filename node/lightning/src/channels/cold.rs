@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bitcoin::{Address, Network, Script, secp256k1::Secp256k1};
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::{error::Error, fundings::COLD_ADDRESSES};
 use holdfast_signer_client::RemoteKeys;
 use miniscript::{Descriptor, DescriptorPublicKey};
@@ -10,8 +11,6 @@ use tokio::{
     sync::{Mutex, MutexGuard},
     task::block_in_place,
 };
-
-use crate::commit::{kv::BufferedKv, stored};
 
 /// The index of the next address, by the wallet's first address.
 const NAMESPACE: &str = "cold-addresses";

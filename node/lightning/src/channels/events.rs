@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use holdfast_chain::FeeEstimates;
+use holdfast_commit::queue::{CommitLock, CommitQueue};
 use holdfast_model::Effect;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
@@ -25,7 +26,6 @@ use super::{
     unfunded::Unfunded,
 };
 use crate::{
-    commit::queue::{CommitLock, CommitQueue},
     ldk::{ChainMonitor, ChannelManager, Router, Sweeper},
     metrics::NodeMetrics,
     peers::dialer::Dialer,

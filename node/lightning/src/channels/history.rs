@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use bitcoin::{OutPoint, Transaction};
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::{
     node::{count, signed, v1},
     scid,
@@ -17,10 +18,7 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use super::message::htlc_on_chain;
-use crate::{
-    commit::{kv::BufferedKv, stored},
-    ldk::ChainMonitor,
-};
+use crate::ldk::ChainMonitor;
 
 /// By funding output.
 const NAMESPACE: &str = "channel-history";

@@ -36,6 +36,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
+use holdfast_commit::kv::BufferedKv;
 use holdfast_model::{ChannelRow, Page};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
@@ -55,7 +56,6 @@ use self::{
 };
 use super::{
     calls::{Calls, outcomes::Outcomes, parse},
-    commit::kv::BufferedKv,
     ldk::{ChainMonitor, ChannelManager, Router},
     peers::{dialer::Dialer, gate::dust, restriction::Restriction},
     restore::{Doubt, Forgotten, Restore},

@@ -5,6 +5,7 @@
 
 use std::ops::RangeInclusive;
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1};
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::MIN_CLTV_EXPIRY_DELTA},
@@ -12,7 +13,7 @@ use lightning::{
 };
 
 use super::{Channels, message::forward_limits_msat, open::misuse};
-use crate::{calls::limits, commit::queue::CommitLock, peers::restriction::Restriction};
+use crate::{calls::limits, peers::restriction::Restriction};
 
 /// In parts per million. A fee above the payment itself must be a mistake.
 const MAX_FEE_PPM: u32 = 1_000_000;

@@ -6,16 +6,14 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use lightning::{
     ln::channel_state::ChannelDetails,
     util::{config::ChannelConfigUpdate, errors::APIError},
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
-    ldk::ChannelManager,
-};
+use crate::ldk::ChannelManager;
 
 /// The namespace of each [`Raised`], by the channel's user id.
 const NAMESPACE: &str = "raised-prices";

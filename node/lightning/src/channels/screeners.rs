@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use holdfast_commit::kv::BufferedKv;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -21,7 +22,6 @@ use tokio::{
 };
 
 use super::acceptance::ChannelRequest;
-use crate::commit::kv::BufferedKv;
 
 /// The names of the screeners. The next leader waits for them, so that a takeover lets no channel in unscreened.
 const NAMES: &str = "channel-screeners";

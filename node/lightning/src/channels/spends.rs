@@ -13,6 +13,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid, block::Header, consensus};
+use holdfast_commit::kv::BufferedKv;
 use holdfast_encoding::is_commitment;
 use holdfast_model::KvKey;
 use lightning::{
@@ -21,7 +22,7 @@ use lightning::{
     sign::SpendableOutputDescriptor,
 };
 
-use crate::{commit::kv::BufferedKv, ldk::ChainMonitor};
+use crate::ldk::ChainMonitor;
 
 const NAMESPACE: &str = "settling";
 

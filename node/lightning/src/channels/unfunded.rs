@@ -5,14 +5,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use holdfast_commit::queue::CommitQueue;
 use holdfast_model::{KvKey, KvWrite};
 use lightning::{
     chain::channelmonitor::{Balance, ChannelMonitor},
     ln::{channel_state::ChannelDetails, types::ChannelId},
     sign::ecdsa::EcdsaChannelSigner,
 };
-
-use crate::commit::queue::CommitQueue;
 
 /// The namespace of channels that closed before the peer's funding transaction was in a block.
 const UNFUNDED: &str = "unfunded";

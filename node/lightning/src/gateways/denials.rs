@@ -7,13 +7,11 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::node::{signed, v1};
 
 use super::Spending;
-use crate::{
-    calls::idempotency::fingerprint,
-    commit::{kv::BufferedKv, stored},
-};
+use crate::calls::idempotency::fingerprint;
 
 const NAMESPACE: &str = "denials";
 /// The newest denial that was forgotten. It counts for every subject.

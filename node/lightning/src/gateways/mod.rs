@@ -17,6 +17,7 @@ use std::{
     time::Instant,
 };
 
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::{PaymentStatus, Reader};
 use holdfast_proto::{error::Error, node::v1};
 use serde::{Serialize, de::DeserializeOwned};
@@ -32,7 +33,6 @@ use self::{budget::Budget, cursor::Cursor, denials::Denials, fence::Fence};
 use crate::{
     calls::{Calls, idempotency::Turns, limits},
     clock::unix_now,
-    commit::{kv::BufferedKv, stored},
     restore::Restore,
 };
 
@@ -130,7 +130,7 @@ impl Gateways {
         Ok(v1::RevokeTokenResponse {})
     }
 
-    /// The steps that let money leave check this with a [`CommitLock`](crate::commit::queue::CommitLock), so nothing
+    /// The steps that let money leave check this with a [`CommitLock`](holdfast_commit::queue::CommitLock), so nothing
     /// begins after a revocation has returned.
     pub fn must_not_be_revoked(&self, token: Option<&str>) -> Result<(), Error> {
         match token.filter(|token| self.kv.get(REVOKED, token).is_some()) {

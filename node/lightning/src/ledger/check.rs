@@ -16,6 +16,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_commit::{encode::encode, events::LockedEventHandler, queue::CommitLock, revocations};
 use holdfast_model::{Account, EntryKind};
 use holdfast_proto::{
     error::Error,
@@ -32,11 +33,7 @@ use super::{
     Ledger, LedgerParts, gain,
     holdings::{Holding, shares},
 };
-use crate::{
-    channels::recovery::record,
-    clock::since_epoch,
-    commit::{encode::encode, events::LockedEventHandler, queue::CommitLock, revocations},
-};
+use crate::{channels::recovery::record, clock::since_epoch};
 
 const EVERY: Duration = Duration::from_secs(10);
 /// The first check lets a takeover finish.

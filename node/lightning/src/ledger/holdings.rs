@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_encoding::EncodedManager;
 use holdfast_model::Account;
 use lightning::{
@@ -17,7 +18,7 @@ use lightning::{
 };
 
 use super::{Books, Ledger, LedgerParts, coin};
-use crate::{channels::recovery::record, commit::queue::CommitLock};
+use crate::channels::recovery::record;
 
 /// An account is at rest while this does not change.
 #[derive(Clone, Debug, PartialEq)]

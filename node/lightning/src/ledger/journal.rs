@@ -7,6 +7,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, Txid};
+use holdfast_commit::kv::BufferedKv;
 use holdfast_model::{Account, EntryKind, KvKey, LedgerEntry};
 use holdfast_wallet::{History, HistoryVersion, Mined, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
@@ -17,7 +18,6 @@ use super::{
     transactions::{ChannelOutputs, entries},
     write,
 };
-use crate::commit::kv::BufferedKv;
 
 /// The namespace of each [`Booked`], by txid.
 pub const TRANSACTIONS: &str = "ledger-transactions";

@@ -24,6 +24,11 @@ use std::{
 };
 
 use bitcoin::{Block, OutPoint, ScriptBuf, Transaction};
+use holdfast_commit::{
+    kv::BufferedKv,
+    queue::{CommitLock, CommitQueue},
+    stored,
+};
 use holdfast_model::{Account, Effect, EntryKind, LedgerEntry, LedgerRow, Reader};
 use holdfast_proto::node::{count, signed, timestamp, v1};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
@@ -45,11 +50,6 @@ use crate::{
     channels::{
         spends::{ChannelSpends, outpoints},
         unfunded::Unfunded,
-    },
-    commit::{
-        kv::BufferedKv,
-        queue::{CommitLock, CommitQueue},
-        stored,
     },
     gossip::scid,
     ldk::{ChainMonitor, ChannelManager, Sweeper},

@@ -4,12 +4,12 @@
 use std::collections::HashSet;
 
 use bitcoin::{OutPoint, Transaction, Txid};
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::SettledTransaction;
 use holdfast_proto::error::Error;
 use holdfast_wallet::WalletError;
 
 use super::{Books, Ledger, coin, journal::Note};
-use crate::commit::queue::CommitLock;
 
 impl Ledger {
     /// Runs [`Wallet::settle`](holdfast_wallet::Wallet::settle). The transactions `in_use` stay, and so do those of the

@@ -3,6 +3,7 @@
 use std::{future::pending, sync::Arc, time::Duration};
 
 use bitcoin::{Amount, FeeRate, Transaction, Txid, hashes::Hash};
+use holdfast_commit::stored;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -16,13 +17,10 @@ use super::{
     publish::ReservedCoins,
     withdrawals::fate::Versions,
 };
-use crate::{
-    calls::{
-        idempotency::{Asked, Key},
-        limits, parse,
-        pending::SendDetails,
-    },
-    commit::stored,
+use crate::calls::{
+    idempotency::{Asked, Key},
+    limits, parse,
+    pending::SendDetails,
 };
 
 const USUAL_COINS: u32 = 500;

@@ -2,15 +2,13 @@
 
 use std::sync::Arc;
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::{Deposit, Effect, Page};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{Form, TellDeposit, Wallet};
 use lightning::util::persist::KVStoreSync;
 
-use crate::{
-    commit::{kv::BufferedKv, queue::CommitQueue},
-    restore::OWNER_LOST,
-};
+use crate::restore::OWNER_LOST;
 
 const NAMESPACE: &str = "labels";
 /// The longest label, in bytes, that BIP 329 requires wallets to accept.

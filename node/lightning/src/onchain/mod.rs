@@ -20,6 +20,7 @@ use std::{cmp::Reverse, str::FromStr, sync::Arc};
 
 use bitcoin::{Network, OutPoint, Txid};
 use holdfast_chain::{Bitcoind, FeeEstimates};
+use holdfast_commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv};
 use holdfast_model::{LazyList, Page};
 use holdfast_proto::{
     error::Error,
@@ -37,7 +38,6 @@ use super::{
         parse,
     },
     channels::Channels,
-    commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv},
     gateways::Gateways,
     precautions,
     restore::Restore,

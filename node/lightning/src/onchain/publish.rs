@@ -11,6 +11,7 @@
 use std::{borrow::Borrow, sync::Arc, time::Duration};
 
 use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
 use holdfast_wallet::Wallet;
@@ -27,7 +28,6 @@ use crate::{
         mempool::Mempool,
         pending::{PendingSend, SendDetails},
     },
-    commit::queue::CommitLock,
     restore::GUARD_BEHIND,
 };
 

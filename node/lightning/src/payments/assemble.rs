@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use bitcoin::Network;
 use holdfast_chain::Bitcoind;
+use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::Records;
 use holdfast_signer_client::RemoteKeys;
 use tokio::task::block_in_place;
@@ -27,7 +28,6 @@ use super::{
 };
 use crate::{
     calls::{Calls, outcomes::Outcomes},
-    commit::{kv::BufferedKv, queue::CommitQueue},
     gateways::Gateways,
     ldk::{ChannelManager, MessageRouter, Router},
     metrics::NodeMetrics,

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_commit::queue::{CommitLock, CommitQueue};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -36,7 +37,6 @@ use super::{
 use crate::{
     calls::outcomes::{Outcomes, inbound_id},
     clock::unix_now,
-    commit::queue::{CommitLock, CommitQueue},
     gossip::payment_router::is_filler,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,

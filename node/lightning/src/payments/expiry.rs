@@ -11,10 +11,9 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::{PaymentRow, ReadError, Reader};
 use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
-
-use crate::commit::{kv::BufferedKv, queue::CommitLock, stored};
 
 const NAMESPACE: &str = "invoice-expiry";
 const KEY: &str = "through";

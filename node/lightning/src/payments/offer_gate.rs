@@ -8,6 +8,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::KvKey;
 use lightning::{
     offers::{invoice_error::InvoiceError, offer::OfferId},
@@ -17,10 +18,7 @@ use lightning::{
     },
 };
 
-use crate::{
-    commit::{kv::BufferedKv, stored},
-    ldk::{ChannelManager, MessageRouter},
-};
+use crate::ldk::{ChannelManager, MessageRouter};
 
 const NAMESPACE: &str = "disabled-offers";
 const FEE_LIMITS: &str = "fee-limits";

@@ -7,11 +7,11 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::{Message, error::Error, node::v1};
 
 use crate::{
     calls::{Calls, parse},
-    commit::{kv::BufferedKv, stored},
     ldk::{ChannelManager, Router},
 };
 

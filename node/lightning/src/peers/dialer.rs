@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_hub::{DialReason, Hub};
 use holdfast_model::PeerRow;
 use holdfast_proto::{error::Error, node::PEER_UNREACHABLE};
@@ -16,7 +17,6 @@ use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
 
 use crate::{
-    commit::{kv::BufferedKv, stored},
     gossip::graph,
     ldk::Graph,
     quarantine::{Quarantine, Suspect},

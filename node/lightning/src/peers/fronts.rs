@@ -2,6 +2,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
+use holdfast_commit::kv::BufferedKv;
 use holdfast_hub::{FrontInfo, FrontState, Hub};
 use holdfast_net::Instance;
 use holdfast_proto::{
@@ -10,7 +11,7 @@ use holdfast_proto::{
     node::{count, v1},
 };
 
-use crate::{calls::Calls, commit::kv::BufferedKv};
+use crate::calls::Calls;
 
 /// The name of a replica's own front. No certificate can have it, so nobody can cut it off.
 pub const BUILT_IN: &str = "(built-in)";

@@ -3,11 +3,10 @@
 //!
 //! As with LND, a forward must keep to the amounts, while `disabled` is only announced. The signers' bound caps all channels.
 
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::error::Error;
 use lightning::ln::msgs::UnsignedChannelUpdate;
 use serde::{Deserialize, Serialize};
-
-use crate::commit::{kv::BufferedKv, stored};
 
 /// By short channel id, and by our alias.
 const NAMESPACE: &str = "channel-restrictions";

@@ -19,6 +19,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_hub::Relation;
 use holdfast_ops::progress;
 use holdfast_proto::{
@@ -37,11 +38,7 @@ use self::{
     search::{STREAK_S, TRIAL, Verdict},
 };
 pub use self::{search::Crash, suspect::Suspect};
-use crate::{
-    clock::unix_now,
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
-    metrics::NodeMetrics,
-};
+use crate::{clock::unix_now, metrics::NodeMetrics};
 
 /// The rule that refuses what is set aside.
 pub const QUARANTINE: &str = "quarantine";

@@ -5,13 +5,13 @@ use std::{
     sync::Arc,
 };
 
+use holdfast_commit::{kv::BufferedKv, stored};
 use lightning::{
     events::Event,
     util::ser::{MaybeReadable, Writeable},
 };
 
 use super::Suspect;
-use crate::commit::{kv::BufferedKv, stored};
 
 /// Each name is a serial number and a suspect.
 const NAMESPACE: &str = "quarantined-events";

@@ -8,12 +8,12 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use holdfast_commit::{queue::CommitLock, stored};
 use holdfast_proto::{error::Error, signer::v1::OldCopies};
 use lightning::ln::types::ChannelId;
 use tokio::time::timeout;
 
 use super::{DATABASE_BEHIND, Doubt, Restore};
-use crate::commit::{queue::CommitLock, stored};
 
 pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdfast-signer guard accept-loss` and then \
     `holdfast database accept-loss`";
@@ -150,8 +150,9 @@ impl Restore {
 mod tests {
     use std::sync::Arc;
 
+    use holdfast_commit::kv::BufferedKv;
+
     use super::*;
-    use crate::commit::kv::BufferedKv;
 
     const CHANNEL: ChannelId = ChannelId([1; 32]);
 

@@ -45,10 +45,10 @@ pub fn may_be_done(why: impl Into<String>) -> Error {
 mod tests {
     use std::sync::Arc;
 
+    use holdfast_commit::kv::BufferedKv;
     use holdfast_proto::signer::v1::Progress;
 
     use super::*;
-    use crate::commit::kv::BufferedKv;
 
     fn restore(signers_count: u64) -> Restore {
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));

@@ -8,9 +8,9 @@
 //! The node never marks the guard itself, because that closes every channel.
 
 use bitcoin::{Transaction, absolute::LockTime};
+use holdfast_commit::{kv::BufferedKv, stored};
 
 use super::{ACCEPTED_AT, Restore, State};
-use crate::commit::{kv::BufferedKv, stored};
 
 pub(super) const REMEDY: &str = "put back the machine's newest disk. Without one, run `holdfast database accept-loss`, \
     but first `holdfast-signer guard mark-restored` if the guard is from the same snapshot";
@@ -76,10 +76,10 @@ mod tests {
     use std::sync::Arc;
 
     use bitcoin::transaction::Version;
+    use holdfast_commit::queue::CommitLock;
     use holdfast_proto::signer::v1::Progress;
 
     use super::*;
-    use crate::commit::queue::CommitLock;
 
     const UPGRADE_HEIGHT: u32 = 800;
 

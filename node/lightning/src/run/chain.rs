@@ -4,6 +4,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use bitcoin::{Network, Transaction};
 use holdfast_chain::{Bitcoind, FeeEstimates, HeaderCache, Outbox, Position, explain, touching};
+use holdfast_commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitQueue, trim::lacks};
 use holdfast_encoding::is_commitment;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_wallet::Wallet;
@@ -27,7 +28,6 @@ use crate::{
         fee_bumper::reorganised,
         spends::{ChannelSpends, watched},
     },
-    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitQueue, trim::lacks},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
 };
 

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
+use holdfast_commit::{events::LockedEventHandler, queue::CommitLock};
 use lightning::events::Event;
 
 use crate::{
     channels::events::ChannelEvents,
-    commit::{events::LockedEventHandler, queue::CommitLock},
     ledger::Ledger,
     payments::{events::PaymentEvents, sending::parts::owner},
     peers::{dialer::Dialer, gate::unanswered::Unanswered, handlers::OnionMessenger},

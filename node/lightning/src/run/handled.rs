@@ -10,9 +10,10 @@ use std::sync::{
 };
 
 use holdfast_chain::Outbox;
+use holdfast_commit::queue::CommitQueue;
 use tokio::sync::watch;
 
-use crate::{channels::fee_bumper::Claims, commit::queue::CommitQueue};
+use crate::channels::fee_bumper::Claims;
 
 #[derive(Default)]
 pub(crate) struct HandledBlocks {

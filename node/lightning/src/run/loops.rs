@@ -1,7 +1,7 @@
 //! The background loops of the node.
 //!
 //! LDK's own background processor encodes the manager before it writes monitors, which is the wrong order; see
-//! [`committer`](crate::commit::committer).
+//! [`committer`](holdfast_commit::committer).
 
 use std::{sync::Arc, time::Duration};
 

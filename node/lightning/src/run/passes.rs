@@ -1,15 +1,12 @@
 //! One pass of each loop that changes the state of channels. [`loops`](super::loops) repeats them as tasks, and the crash
 //! harness calls them in the order that a seed chooses.
 
+use holdfast_commit::{events::LockedEventHandler, policy_signatures::without_opening_onions, revocations};
 use lightning::{chain::chaininterface::BroadcasterInterface, events::EventsProvider};
 use tokio::task::block_in_place;
 
 use super::{LightningNode, chain::sweep, events::Events};
-use crate::{
-    commit::{events::LockedEventHandler, policy_signatures::without_opening_onions, revocations},
-    peers::handlers::OnionMessenger,
-    quarantine::Suspect,
-};
+use crate::{peers::handlers::OnionMessenger, quarantine::Suspect};
 
 impl LightningNode {
     /// Lets LDK finish the monitor updates that the last leader left behind. Peers may connect afterwards.

@@ -2,6 +2,7 @@
 
 use std::cmp;
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Effect, PaymentFilter};
 use holdfast_proto::{
     error::Error,
@@ -15,10 +16,11 @@ use tokio::task::{block_in_place, spawn_blocking};
 use super::{LightningNode, listen::peer_of_unspent};
 use crate::{
     calls::parse,
-    commit::queue::CommitLock,
     gateways::{Spending, Subject},
-    onchain::labels::{self, Kind, skip_lost_addresses},
-    onchain::withdrawals::record::Withdrawal,
+    onchain::{
+        labels::{self, Kind, skip_lost_addresses},
+        withdrawals::record::Withdrawal,
+    },
     payments::sending::notes::Notes,
     restore::{OWNER_LOST, Restore},
 };

@@ -7,6 +7,7 @@ mod peers;
 use std::sync::Arc;
 
 use holdfast_chain::Outbox;
+use holdfast_commit::committer::{Committer, LdkMachine};
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
 use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
@@ -28,7 +29,6 @@ use crate::{
     channels::{
         Channels, acceptance::Acceptance, history::History, recovery::keeper::Recoveries, reserve::ReservePolicy,
     },
-    commit::committer::{Committer, LdkMachine},
     gateways::Gateways,
     gossip::announcement::{Announcement, Announcer},
     ldk::{ChainMonitor, ChannelManager},

@@ -1,5 +1,6 @@
 //! Why a node does not start.
 
+use holdfast_commit::close_records::CloseRecordError;
 use holdfast_model::ReadError;
 use holdfast_proto::error::Error;
 use holdfast_wallet::WalletError;
@@ -7,7 +8,6 @@ use holdfast_wallet::WalletError;
 use super::load::LoadError;
 use crate::{
     channels::{fundings::FundingError, recovery::record::RecoveryError, spends::SpendError},
-    commit::close_records::CloseRecordError,
     payments::{offer_gate::OfferError, receiving::holds::HoldError, sending::accepted::RecordError},
 };
 

@@ -12,6 +12,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, Transaction};
+use holdfast_commit::{checkpoints, persister::Stored};
 use holdfast_encoding::{EncodedMonitor, update};
 use holdfast_model::{Loaded, LoadedMonitor, MonitorKey};
 use lightning::{
@@ -27,11 +28,7 @@ use lightning::{
 };
 
 use super::load::LoadError;
-use crate::{
-    channels::backup::KeysIdRecorder,
-    commit::{checkpoints, persister::Stored},
-    logger::TracingLogger,
-};
+use crate::{channels::backup::KeysIdRecorder, logger::TracingLogger};
 
 /// A monitor as of its last commit.
 pub struct ReadMonitor<S: EcdsaChannelSigner> {

@@ -1,8 +1,9 @@
-//! Puts a revoked commitment back into the monitor that a [trim](crate::commit::trim) has taken it from.
+//! Puts a revoked commitment back into the monitor that a [trim](holdfast_commit::trim) has taken it from.
 //!
 //! This stores nothing. If the leader dies before it has written the monitor, the next one meets the same block.
 
 use bitcoin::BlockHash;
+use holdfast_commit::{encode::encode, trim::Lack};
 use holdfast_encoding::{Commitments, empty_entry, find_entry};
 use holdfast_model::{MonitorKey, Reader, Recalled};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
@@ -10,7 +11,6 @@ use lightning::{chain::channelmonitor::ChannelMonitor, ln::msgs::DecodeError, ut
 use tokio::task::block_in_place;
 
 use super::load::LoadError;
-use crate::commit::{encode::encode, trim::Lack};
 
 /// Prepares a monitor for the transaction that it lacks. LDK's chain monitor must not have the monitor yet.
 pub(super) async fn recall(

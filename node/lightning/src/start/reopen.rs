@@ -5,12 +5,11 @@
 //! in the stored manager before LDK reads it, and records that the channel was closing ([`CloseRecords`]). The peers'
 //! gate sends `shutdown` again when the peer resumes the channel.
 
+use holdfast_commit::queue::CommitQueue;
 use holdfast_encoding::EncodedChannel;
 
-use crate::commit::queue::CommitQueue;
-
 #[cfg(doc)]
-use crate::commit::close_records::CloseRecords;
+use holdfast_commit::close_records::CloseRecords;
 
 /// Clears the shutdown flags of every channel in the encoded `manager` and records those channels as closing.
 pub fn reopen_closing(queue: &CommitQueue, manager: &mut [u8], channels: &[EncodedChannel]) {

@@ -22,6 +22,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{policy_signatures, queue::CommitQueue};
 use holdfast_encoding::{CommitmentNumbers, EncodedChannel};
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{RemoteKeys, v1};
@@ -32,7 +33,6 @@ use lightning::ln::{
 
 use crate::{
     channels::recovery::asked::Asked,
-    commit::{policy_signatures, queue::CommitQueue},
     ldk::ChannelManager,
     payments::forwarding::forwards::Forwards,
     peers::gate::hooks::GateHooks,
@@ -40,7 +40,7 @@ use crate::{
 };
 
 #[cfg(doc)]
-use crate::commit::committer::stored_facts;
+use holdfast_commit::committer::stored_facts;
 
 /// How many requests the signer gets at a time.
 const AT_ONCE: usize = 16;

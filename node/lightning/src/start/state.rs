@@ -4,6 +4,16 @@ use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, BlockCache, CachedBlocks, FeeEstimates, HeaderCache};
+use holdfast_commit::{
+    broadcaster::BufferedBroadcaster,
+    checkpoints,
+    close_watch::CloseWatch,
+    committer::stored_facts,
+    kv::BufferedKv,
+    persister::{BufferedPersister, Schedule},
+    policy_signatures::PolicySigner,
+    queue::CommitQueue,
+};
 use holdfast_encoding::EncodedManager;
 use holdfast_model::{Caches, Loaded, Reader};
 use holdfast_proto::absence;
@@ -36,16 +46,6 @@ use crate::{
         spends::{SpendsListener, outpoints},
     },
     clock::{since_epoch, unix_now},
-    commit::{
-        broadcaster::BufferedBroadcaster,
-        checkpoints,
-        close_watch::CloseWatch,
-        committer::stored_facts,
-        kv::BufferedKv,
-        persister::{BufferedPersister, Schedule},
-        policy_signatures::PolicySigner,
-        queue::CommitQueue,
-    },
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
     logger::TracingLogger,

@@ -8,6 +8,11 @@ use std::{
 
 use bitcoin::{Block, BlockHash, Network, OutPoint, Txid, block::Header};
 use holdfast_chain::{Bitcoind, BlockSummary, CachedBlocks, HeaderCache, explain};
+use holdfast_commit::{
+    checkpoints,
+    kv::BufferedKv,
+    trim::{Lack, lacks},
+};
 use holdfast_ops::outage::Outage;
 use lightning::{
     chain::{
@@ -24,11 +29,6 @@ use lightning_block_sync::{BlockData, BlockSource, Cache, init::synchronize_list
 use super::monitors::ReadMonitor;
 use crate::{
     channels::{fee_bumper::reorganised, spends::outpoints},
-    commit::{
-        checkpoints,
-        kv::BufferedKv,
-        trim::{Lack, lacks},
-    },
     run::{
         catch_up::{CatchUp, KnownHeight},
         signer_first::SignerFirst,

@@ -2,10 +2,8 @@
 
 use std::{collections::VecDeque, mem, sync::Arc};
 
-use holdfast_lightning::{
-    NodeCommitter,
-    commit::committer::{Machine, Taken, Updates, write_facts},
-};
+use holdfast_commit::committer::{Machine, Taken, Updates, write_facts};
+use holdfast_lightning::NodeCommitter;
 use holdfast_model::{Batch, Effect};
 use lightning::util::ser::Writeable;
 

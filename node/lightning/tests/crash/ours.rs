@@ -8,15 +8,15 @@ use std::{
 
 use bitcoin::{Network, Transaction, TxIn, absolute::LockTime, secp256k1::PublicKey, transaction::Version};
 use holdfast_chain::FeeEstimates;
+use holdfast_commit::{
+    events::LockedEventHandler,
+    persister::Schedule,
+    queue::{CommitLock, CommitQueue},
+};
 use holdfast_hub::{Incoming, Node};
 use holdfast_lightning::{
     Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
     channels::{acceptance::Acceptance, reserve::ReservePolicy},
-    commit::{
-        events::LockedEventHandler,
-        persister::Schedule,
-        queue::{CommitLock, CommitQueue},
-    },
     ldk::{ChainMonitor, ChannelManager},
     metrics::NodeMetrics,
     run::{chain::Chain, events::Events},

@@ -11,12 +11,12 @@ use std::{
 
 use bitcoin::{Amount, Network, OutPoint, ScriptBuf, WitnessProgram, WitnessVersion};
 use holdfast_chain::{FeeEstimates, FeeReports};
+use holdfast_commit::{
+    committer::{Committer, LdkMachine},
+    queue::CommitQueue,
+};
 use holdfast_hub::{ChannelMessage, Incoming};
 use holdfast_lightning::{
-    commit::{
-        committer::{Committer, LdkMachine},
-        queue::CommitQueue,
-    },
     logger,
     peers::gate::{
         MessageGate,

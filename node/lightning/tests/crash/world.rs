@@ -51,7 +51,7 @@ use std::{
 
 use bitcoin::{Network, OutPoint, secp256k1::PublicKey};
 use holdfast_chain::FeeEstimates;
-use holdfast_lightning::commit::persister::Schedule;
+use holdfast_commit::persister::Schedule;
 use holdfast_signer::rules::RulesConfig;
 use lightning::{
     chain::BestBlock,

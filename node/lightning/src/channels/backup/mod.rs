@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::{BlockHash, secp256k1::PublicKey};
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_proto::node::v1;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
@@ -20,14 +21,12 @@ use lightning::{
 use super::{history::History, recovery::record, unfunded::Unfunded};
 use crate::{
     clock::unix_now,
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
     ldk::{ChainMonitor, ChannelManager},
     peers::{
         dialer::Dialer,
         storage::{self, PeerStorage, entry::BackupEntry},
     },
 };
-
 pub use keys_id::{ChannelKeys, KeysIdRecorder};
 
 /// The namespace of the entries, by channel id in hex.

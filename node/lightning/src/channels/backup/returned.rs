@@ -3,14 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::{ReadError, Reader};
 use tokio::task::block_in_place;
 
 use super::ChannelBackups;
-use crate::{
-    commit::{kv::BufferedKv, queue::CommitQueue},
-    peers::storage::{NAMESPACE, NamedEntry, PeerStorage},
-};
+use crate::peers::storage::{NAMESPACE, NamedEntry, PeerStorage};
 
 /// How long to wait before asking an unavailable database again.
 const RETRY: Duration = Duration::from_secs(1);

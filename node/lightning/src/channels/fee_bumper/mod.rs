@@ -29,6 +29,7 @@ use std::{
 
 use bitcoin::{Amount, OutPoint, Transaction, Txid};
 use holdfast_chain::FeeEstimates;
+use holdfast_commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitLock};
 use holdfast_encoding::EncodedMonitor;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Bid, ClaimCoin, SigningWallet, Wallet};
@@ -53,10 +54,7 @@ use self::{
     stakes::Closing,
 };
 use super::{spends::ChannelSpends, unfunded::Unfunded};
-use crate::{
-    commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitLock},
-    ldk::{ChainMonitor, Logger},
-};
+use crate::ldk::{ChainMonitor, Logger};
 
 pub struct FeeBumper {
     pub broadcaster: Arc<BufferedBroadcaster>,

@@ -4,6 +4,7 @@ use std::{io, sync::Arc, time::Duration};
 
 use bitcoin::{Psbt, Transaction, consensus};
 use holdfast_chain::Sent;
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{
     error::Error,
     fundings::{FundingId, Proposal, check_signatures},
@@ -14,7 +15,7 @@ use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Funding, NAMESPACE, Source, Stage};
-use crate::{channels::Channels, commit::queue::CommitLock};
+use crate::channels::Channels;
 
 /// Peers forget a channel after 2016 blocks (BOLT 2). The rest is for the transaction to confirm.
 const PUBLISHED_WITHIN_BLOCKS: u32 = 1008;

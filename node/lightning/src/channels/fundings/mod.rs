@@ -17,6 +17,11 @@ use std::{
 
 use bitcoin::{Amount, FeeRate, Network, OutPoint, Psbt, ScriptBuf, TxOut, secp256k1::PublicKey};
 use holdfast_chain::{Bitcoind, FeeEstimates};
+use holdfast_commit::{
+    broadcaster::BufferedBroadcaster,
+    kv::BufferedKv,
+    queue::{CommitLock, CommitQueue},
+};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::with_slots;
@@ -32,11 +37,6 @@ pub use self::record::{Funding, Source, Stage};
 use super::{close_limits::CloseLimits, commitment_fee::has_anchors, unfunded::Unfunded, user_id};
 use crate::{
     calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes},
-    commit::{
-        broadcaster::BufferedBroadcaster,
-        kv::BufferedKv,
-        queue::{CommitLock, CommitQueue},
-    },
     ldk::{ChainMonitor, ChannelManager},
 };
 

@@ -13,6 +13,7 @@ use bitcoin::{
     secp256k1::{PublicKey, Secp256k1},
 };
 use holdfast_chain::{Bitcoind, Outbox, explain};
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
 use holdfast_model::KvKey;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
@@ -32,7 +33,6 @@ use super::{
 use crate::{
     calls::Calls,
     channels::{spends::ChannelSpends, unfunded::Unfunded},
-    commit::{kv::BufferedKv, queue::CommitLock},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},
     settled::Settled,

@@ -9,6 +9,7 @@
 use std::io;
 
 use bitcoin::{OutPoint, Transaction};
+use holdfast_commit::stored;
 use lightning::ln::types::ChannelId;
 use tokio::task::block_in_place;
 
@@ -16,7 +17,6 @@ use super::{keeper::Recoveries, record::Recovery};
 use crate::{
     channels::{backup, spends::outpoints},
     clock::unix_now,
-    commit::stored,
 };
 
 impl Recoveries {

@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bitcoin::{BlockHash, OutPoint, Transaction, Txid, consensus, secp256k1::PublicKey};
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::KvKey;
 use holdfast_proto::{
     error::Error,
@@ -12,12 +13,7 @@ use lightning::ln::types::ChannelId;
 use serde::{Deserialize, Serialize};
 
 use super::outputs::{ANCHOR_SAT, CloseKind};
-use crate::{
-    calls::limits,
-    commit::{kv::BufferedKv, stored},
-    ldk::Sweeper,
-    peers::storage::entry::BackupEntry,
-};
+use crate::{calls::limits, ldk::Sweeper, peers::storage::entry::BackupEntry};
 
 /// The namespace of the records, by channel id in hex.
 pub const NAMESPACE: &str = "channel-recovery";

@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::Transaction;
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -30,7 +31,6 @@ use crate::{
     calls::{mempool::CHANGE_UNCONFIRMED, parse},
     channels::reserve::RESERVE_UNCONFIRMED,
     clock::unix_now,
-    commit::queue::CommitLock,
     onchain::Onchain,
     restore::{GUARD_BEHIND, Restore},
 };
@@ -227,10 +227,11 @@ fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
 #[cfg(test)]
 mod tests {
     use bitcoin::Amount;
+    use holdfast_commit::kv::BufferedKv;
     use holdfast_wallet::WalletError;
 
     use super::*;
-    use crate::{commit::kv::BufferedKv, onchain::errors::wallet_error};
+    use crate::onchain::errors::wallet_error;
 
     #[test]
     fn only_a_lasting_refusal_ends_a_waiting_withdrawal() {

@@ -12,6 +12,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1};
 use tokio::{task::block_in_place, time::sleep};
 
@@ -23,7 +24,6 @@ use super::{
 use crate::{
     calls::pending::PendingSend,
     clock::unix_now,
-    commit::queue::CommitLock,
     onchain::Onchain,
     restore::{MAY_BE_LOST, may_be_done},
 };

@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 
 use bitcoin::{Address, Amount, Script, ScriptBuf, Transaction, Txid};
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 use super::{origins::are_unrelated, state::Fate};
 use crate::{
-    commit::{kv::BufferedKv, stored},
     onchain::{Onchain, errors::internal},
     settled::{LISTED_BLOCKS, REPLACED, versions},
 };

@@ -12,6 +12,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::Txid;
+use holdfast_commit::stored;
 use holdfast_proto::{error::Error, node::v1};
 use tokio::time::timeout;
 
@@ -21,7 +22,6 @@ use crate::{
         idempotency::Key,
         key_use::{self, FOUND_WITHDRAWALS, KeyResult, KeyUse, record_name},
     },
-    commit::stored,
     gateways::Spending,
     onchain::Onchain,
     restore::{MAY_BE_LOST, may_be_done},

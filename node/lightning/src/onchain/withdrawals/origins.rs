@@ -6,11 +6,9 @@
 use std::collections::BTreeSet;
 
 use bitcoin::Txid;
+use holdfast_commit::{kv::BufferedKv, stored};
 
-use crate::{
-    calls::pending::SendDetails,
-    commit::{kv::BufferedKv, stored},
-};
+use crate::calls::pending::SendDetails;
 
 /// By txid: the transactions that it has replaced, or none if it is the first version of a withdrawal.
 const NAMESPACE: &str = "send-origins";

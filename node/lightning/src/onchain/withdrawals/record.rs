@@ -1,5 +1,6 @@
 //! The records of withdrawals that have waited for approval.
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::Effect;
 use holdfast_proto::{
     Message,
@@ -14,7 +15,6 @@ use crate::{
         idempotency::fingerprint,
         key_use::{WITHDRAWALS, record_name},
     },
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
     restore::may_be_done,
 };
 

@@ -4,14 +4,10 @@
 //! sent", and only an operator can end that. The node cannot see that they have, so it forgets a key that nobody repeats.
 
 use bitcoin::OutPoint;
+use holdfast_commit::{kv::BufferedKv, stored};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    calls::key_use::record_name,
-    clock::unix_now,
-    commit::{kv::BufferedKv, stored},
-    onchain::Onchain,
-};
+use crate::{calls::key_use::record_name, clock::unix_now, onchain::Onchain};
 
 const NAMESPACE: &str = "stranded-withdrawals";
 /// How long the doctor names a withdrawal after its last repeat.

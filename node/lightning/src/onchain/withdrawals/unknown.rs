@@ -13,6 +13,7 @@ use std::{
 };
 
 use bitcoin::{OutPoint, Transaction};
+use holdfast_commit::kv::BufferedKv;
 use holdfast_proto::error::Error;
 use holdfast_wallet::TellUnknownPayment;
 use tokio::{
@@ -24,7 +25,6 @@ use tokio::{
 use crate::{
     calls::{mempool::unavailable, pending::PendingSend},
     channels::fundings,
-    commit::kv::BufferedKv,
     onchain::Onchain,
     restore::Restore,
 };

@@ -10,6 +10,7 @@ use std::{
     sync::Arc,
 };
 
+use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_encoding::EncodedMonitor;
 use lightning::{
     chain::channelmonitor::Balance,
@@ -19,7 +20,6 @@ use lightning::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    commit::{kv::BufferedKv, queue::CommitLock, stored},
     ldk::{ChainMonitor, ChannelManager},
     restore::Restore,
 };

@@ -14,6 +14,7 @@ use bitcoin::{
     hashes::{Hash, HashEngine, sha256},
     secp256k1::PublicKey,
 };
+use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_encoding::Slots;
 use holdfast_signer_client::{Cover, Forward};
 use lightning::{
@@ -37,7 +38,6 @@ use super::{
     switch,
 };
 use crate::{
-    commit::{kv::BufferedKv, queue::CommitQueue},
     metrics::NodeMetrics,
     peers::{blocklist::is_blocked, restriction::Restriction},
 };

@@ -9,14 +9,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
+use holdfast_commit::queue::{CommitLock, CommitQueue};
 use holdfast_model::{KvKey, KvWrite};
 use lightning::{
     events::{Event, PaymentPurpose},
     util::ser::{MaybeReadable, Writeable},
 };
 use tokio::sync::Notify;
-
-use crate::commit::queue::{CommitLock, CommitQueue};
 
 const NAMESPACE: &str = "arrivals";
 

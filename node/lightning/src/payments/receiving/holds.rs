@@ -12,6 +12,7 @@ use std::{
     },
 };
 
+use holdfast_commit::kv::BufferedKv;
 use holdfast_model::KvKey;
 use holdfast_proto::error::Error;
 use lightning::{
@@ -19,8 +20,6 @@ use lightning::{
     types::payment::{PaymentPreimage, PaymentSecret},
 };
 use serde::{Deserialize, Serialize};
-
-use crate::commit::kv::BufferedKv;
 
 const NAMESPACE: &str = "holds";
 
@@ -282,8 +281,9 @@ fn is_due(hold: &Hold, height: u32) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_commit::queue::CommitQueue;
+
     use super::*;
-    use crate::commit::queue::CommitQueue;
 
     const HASH: [u8; 32] = [1; 32];
     const PREIMAGE: PaymentPreimage = PaymentPreimage([2; 32]);

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
 use lightning::{
@@ -22,7 +23,6 @@ use crate::{
         limits, parse,
     },
     clock::since_epoch,
-    commit::queue::CommitLock,
     gossip::{
         hints::{parse_hop, route_hints},
         payment_router::ASKED_CLTV_DELTA,

@@ -3,6 +3,7 @@
 //! Such a payment succeeds again, under a new index, so that a client that was away does not miss it.
 
 use hex::FromHex;
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
 use holdfast_signer_client::RemoteKeys;
@@ -13,7 +14,6 @@ use tokio::{
 
 use super::Receiving;
 use crate::{
-    commit::queue::CommitLock,
     payments::expiry::{self, Expired},
     restore::OWNER_LOST,
 };

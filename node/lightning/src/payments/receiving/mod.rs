@@ -13,6 +13,7 @@ mod settle;
 use std::sync::Arc;
 
 use bitcoin::Network;
+use holdfast_commit::kv::BufferedKv;
 use holdfast_model::Direction;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_signer_client::RemoteKeys;
@@ -27,7 +28,6 @@ use super::{
 };
 use crate::{
     calls::{Calls, backlog::InvoiceBacklog, idempotency::Turns, outcomes::Outcomes},
-    commit::kv::BufferedKv,
     ldk::{ChannelManager, Router},
     quarantine::Quarantine,
     restore::Restore,

@@ -7,6 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, ReadError};
 use lightning::{
     events::{Event, PaymentPurpose},
@@ -20,7 +21,6 @@ use tokio::{
 use super::{Receiving, arrivals::Turn, holds::Arrival};
 use crate::{
     clock::unix_now,
-    commit::queue::CommitLock,
     payments::{expiry, records::inbound},
     quarantine::{Suspect, trail::blame},
 };

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -24,7 +25,6 @@ use crate::{
         parse,
     },
     clock::unix_now,
-    commit::queue::CommitLock,
     payments::expiry,
     quarantine::Suspect,
 };

@@ -10,6 +10,11 @@ use std::{
 };
 
 use hex::FromHex;
+use holdfast_commit::{
+    kv::BufferedKv,
+    queue::{CommitLock, CommitQueue},
+    stored,
+};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -33,11 +38,6 @@ use super::{
 use crate::{
     calls::{backlog::Place, outcomes::Outcomes},
     clock::{since_epoch, unix_now},
-    commit::{
-        kv::BufferedKv,
-        queue::{CommitLock, CommitQueue},
-        stored,
-    },
     gateways::Gateways,
     ldk::{ChannelManager, Router},
     metrics::NodeMetrics,

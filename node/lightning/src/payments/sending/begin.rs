@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
     doubt::{MayBeDone, NO_KEY},
@@ -31,7 +32,6 @@ use crate::{
         key_use,
         outcomes::{Outcomes, Watch},
     },
-    commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::records::payment_message,
     quarantine::{Suspect, trail::blame},

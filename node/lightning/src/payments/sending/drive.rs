@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::PaymentStatus;
 use holdfast_proto::{
     error::Error,
@@ -26,7 +27,6 @@ use super::{
     probe_results::{payment_hash, secret},
 };
 use crate::{
-    commit::queue::CommitLock,
     gateways::is_denial,
     payments::forwarding::forwards::YOUTH,
     quarantine::{Suspect, trail::blamed},

@@ -1,5 +1,6 @@
 //! Pays an invoice of our own without moving money: one commit marks it as both sent and received.
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -11,7 +12,6 @@ use tokio::task::block_in_place;
 use super::{Sending, begin::Outgoing};
 use crate::{
     clock::unix_now,
-    commit::queue::CommitLock,
     payments::{expiry, receiving::arrivals::Turn},
 };
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_routing::{Step, Time};
 use lightning::{
@@ -24,7 +25,6 @@ use super::{
 };
 use crate::{
     clock::unix_now,
-    commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::bolt12_errors::not_begun,
 };

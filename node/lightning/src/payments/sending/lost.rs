@@ -7,6 +7,7 @@
 
 use std::time::{Duration, Instant};
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     Message,
@@ -32,7 +33,6 @@ use super::{
     claims::Searched,
     job::{Job, damaged},
 };
-use crate::commit::queue::CommitLock;
 
 /// How often to ask about a payment that the signers have not decided.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus, ReadError};
 use holdfast_proto::{
     error::Error,
@@ -32,7 +33,7 @@ use super::{
     job::{Job, Transfer},
     lost::is_short,
 };
-use crate::{calls::idempotency::Key, commit::queue::CommitLock};
+use crate::calls::idempotency::Key;
 
 /// How long the answer to an internal payment waits for its note. It must not depend on the signers.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -5,6 +5,7 @@
 use std::time::Instant;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -29,7 +30,6 @@ use super::{
 };
 use crate::{
     channels::{outbound::sendable_msat, small_payments::is_small},
-    commit::queue::CommitLock,
     gossip::payment_router::{Choice, Request},
     payments::{
         forwarding::forwards::YOUTH,

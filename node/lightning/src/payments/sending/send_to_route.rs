@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1, scid, scope::Scope};
 use holdfast_routing::MAX_CLTV_DELTA;
@@ -34,7 +35,6 @@ use crate::{
         outcomes::Outcomes,
         parse,
     },
-    commit::queue::CommitLock,
     gateways::{Subject, Submission, is_denial},
     payments::records::{part_message, payment_message},
     restore::{MAY_BE_LOST, may_be_done},

@@ -7,6 +7,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_commit::stored;
 use holdfast_proto::{
     error::Error,
     node::v1::FailureReason,
@@ -24,7 +25,7 @@ use super::{
     accepted::{Accepted, Record, Stage},
     job::{Job, damaged},
 };
-use crate::{calls::idempotency::fingerprint, clock::unix_now, commit::stored};
+use crate::{calls::idempotency::fingerprint, clock::unix_now};
 
 const NAMESPACE: &str = "unused-orders";
 /// An order expires within a day, and applies for another.

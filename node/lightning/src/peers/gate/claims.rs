@@ -3,9 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use holdfast_proto::lightning::MAX_HTLCS;
-
-use crate::commit::held_messages::Address;
 
 #[derive(Default)]
 pub struct Claims(BTreeMap<Address, BTreeSet<u64>>);

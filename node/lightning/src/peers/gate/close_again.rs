@@ -6,10 +6,10 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{close_records::CloseRecords, held_messages::Address};
 use lightning::ln::types::ChannelId;
 
 use super::view::{ChannelView, ClosingState};
-use crate::commit::{close_records::CloseRecords, held_messages::Address};
 
 /// Channels that their peers have resumed, and that are about to be closed again.
 #[derive(Default)]

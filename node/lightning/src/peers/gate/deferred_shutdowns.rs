@@ -3,10 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use lightning::ln::{msgs, types::ChannelId};
 use tokio::time::Instant;
-
-use crate::commit::held_messages::Address;
 
 /// Forgets a peer when it disconnects, because the peer then repeats its `shutdown`.
 #[derive(Default)]

@@ -15,6 +15,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use holdfast_encoding::Slots;
 use holdfast_proto::closing::weight;
 use lightning::{
@@ -24,7 +25,6 @@ use lightning::{
 };
 
 use super::fee_rates;
-use crate::commit::held_messages::Address;
 
 /// The limit on HTLCs without an output, in millisatoshi for each satoshi per 1000 weight units of the highest fee rate that
 /// we expect. LDK's default is 10,000. With this, LDK refuses such HTLCs before the signer does (`dust-exposure`), unless

@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use lightning::ln::{
     msgs::{AnnouncementSignatures, MessageSendEvent},
     types::ChannelId,
 };
 
 use super::view::ChannelView;
-use crate::commit::held_messages::Address;
 
 /// LDK's `channel_reestablish` asks for the signatures as soon as we have seen the channel confirm. Core Lightning crashes if it
 /// has not. A peer that has not sent `channel_ready` yet sends them by itself.

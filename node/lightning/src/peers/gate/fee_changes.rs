@@ -7,9 +7,8 @@
 use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use lightning::ln::msgs::MessageSendEvent;
-
-use crate::commit::held_messages::Address;
 
 #[derive(Default)]
 pub struct FeeChanges(BTreeMap<Address, Change>);

@@ -9,10 +9,10 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::close_records::CloseRecords;
 use lightning::ln::types::ChannelId;
 
 use super::view::{ChannelView, ClosingState};
-use crate::commit::close_records::CloseRecords;
 
 /// How many blocks we wait for the peer's closing transaction. No HTLC is pending in such a channel, so waiting costs only
 /// time. After that, the peer must have lost its data.

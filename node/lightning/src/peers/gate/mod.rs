@@ -51,6 +51,11 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{
+    close_records::CloseRecords,
+    held_messages::{Address, HeldMessages, drop_messages_for},
+    queue::{CommitLock, CommitQueue},
+};
 use holdfast_proto::closing::MOST_HTLCS;
 use lightning::{
     ln::{
@@ -78,11 +83,6 @@ use self::{
     view::ChannelView,
 };
 use super::storage::PeerStorage;
-use crate::commit::{
-    close_records::CloseRecords,
-    held_messages::{Address, HeldMessages, drop_messages_for},
-    queue::{CommitLock, CommitQueue},
-};
 
 type OnFunding = Box<dyn Fn(&CommitLock<'_>, Address) + Send + Sync>;
 

@@ -12,11 +12,11 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use lightning::ln::msgs::{ChannelMessageHandler, ErrorAction, ErrorMessage, MessageSendEvent};
 use tokio::time::Instant;
 
 use super::{MessageGate, view::ChannelView};
-use crate::commit::held_messages::Address;
 
 /// BOLT 1 has no error codes, so only the text sets this error apart. An LND that has lost data sends another text, and
 /// depends on our force-close.

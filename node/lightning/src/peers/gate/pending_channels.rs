@@ -6,10 +6,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::held_messages::Address;
 use lightning::ln::{msgs::ChannelReestablish, types::ChannelId};
 use tokio::time::Instant;
-
-use crate::commit::held_messages::Address;
 
 /// Other peers answer well within this time, and LDK waits at least a minute.
 pub const PATIENCE: Duration = Duration::from_secs(20);

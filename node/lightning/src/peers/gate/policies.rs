@@ -14,6 +14,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::{kv::BufferedKv, policy_signatures};
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::msgs::{ChannelUpdate, MessageSendEvent};
 use tokio::{
@@ -22,11 +23,7 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-use crate::{
-    commit::{kv::BufferedKv, policy_signatures},
-    ldk::ChannelManager,
-    peers::restriction::Restriction,
-};
+use crate::{ldk::ChannelManager, peers::restriction::Restriction};
 
 /// This many policies may leave at once in each [`PERIOD`].
 const FEW: usize = 8;

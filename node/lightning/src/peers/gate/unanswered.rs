@@ -8,8 +8,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
-
-use crate::commit::held_messages::Address;
+use holdfast_commit::held_messages::Address;
 
 /// One connection can end by chance.
 const REFUSALS: u8 = 2;

@@ -20,6 +20,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_commit::queue::{CommitLock, CommitQueue};
 use lightning::{
     ln::{
         msgs::{self, BaseMessageHandler, Init, MessageSendEvent, SendOnlyMessageHandler},
@@ -35,8 +36,6 @@ use self::{
     book::{Book, Content},
     entry::BackupEntry,
 };
-use crate::commit::queue::{CommitLock, CommitQueue};
-
 pub use blob::NamedEntry;
 
 /// The namespace of entries that a peer returned and the database did not have, by channel id in hex.

@@ -1,9 +1,9 @@
 //! The handler between our node and simulated peers.
 
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
+use holdfast_commit::queue::Pending;
 
 use super::*;
-use crate::commit::queue::Pending;
 
 fn node(number: u8) -> PublicKey {
     SecretKey::from_slice(&[number; 32]).unwrap().public_key(&Secp256k1::new())

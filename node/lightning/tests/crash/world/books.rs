@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt;
-use holdfast_lightning::{commit::queue::CommitLock, ledger::shares};
+use holdfast_commit::queue::CommitLock;
+use holdfast_lightning::ledger::shares;
 use holdfast_model::Direction;
 use lightning::{events::Event, util::ser::Writeable};
 

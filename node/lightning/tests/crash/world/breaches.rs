@@ -3,8 +3,8 @@
 use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
 
 use bitcoin::{Amount, BlockHash, ScriptBuf, Transaction, TxOut};
+use holdfast_commit::{persister::Schedule, queue::CommitLock};
 use holdfast_encoding::Commitments;
-use holdfast_lightning::commit::{persister::Schedule, queue::CommitLock};
 use holdfast_model::{MonitorKey, Versions};
 use lightning::{
     chain::channelmonitor::ChannelMonitor,

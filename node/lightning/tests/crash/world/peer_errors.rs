@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use holdfast_commit::kv::BufferedKv;
 use holdfast_hub::{ChannelMessage, Incoming};
-use holdfast_lightning::{channels::history::History, commit::kv::BufferedKv};
+use holdfast_lightning::channels::history::History;
 use holdfast_proto::node::v1::{self, CloseKind};
 use lightning::ln::{channel_state::ChannelDetails, msgs::ErrorMessage, types::ChannelId};
 

@@ -1,7 +1,7 @@
 //! States that an outsider can cause, and that would outlast a takeover.
 
+use holdfast_commit::revocations;
 use holdfast_lightning::{
-    commit::revocations,
     peers::restriction::Restriction,
     quarantine::{Crash, Suspect, trail::blame},
 };
@@ -95,7 +95,7 @@ fn p9_a_peer_cannot_open_a_channel_under_the_id_of_anothers() {
 /// With a secret that the sender can know, it can build an onion that passes the check and is read.
 #[test]
 fn p9_a_sender_cannot_know_the_wrong_secret_for_a_distrusted_onion() {
-    use holdfast_lightning::commit::policy_signatures::{PolicySigner, without_opening_onions};
+    use holdfast_commit::policy_signatures::{PolicySigner, without_opening_onions};
     use lightning::sign::{NodeSigner, Recipient};
 
     let world = world();

@@ -1,8 +1,9 @@
 //! A block is replaced just after a channel has opened or closed.
 
+use holdfast_commit::queue::CommitLock;
+
 use super::{CloseOrder, OURS, World};
 use crate::{commits::Order, plan};
-use holdfast_lightning::commit::queue::CommitLock;
 
 impl World {
     fn mine_and_rest(&mut self, blocks: u32) {

@@ -1,7 +1,7 @@
 //! Stored claims that are hard to replay. The harness claims every payment that arrives, as older releases did, so it
 //! writes the states that they wrote.
 
-use holdfast_lightning::commit::revocations;
+use holdfast_commit::revocations;
 use holdfast_model::{Batch, MonitorKey, MonitorWrite};
 use lightning::ln::{
     channelmanager::{PaymentId, RecipientOnionFields},

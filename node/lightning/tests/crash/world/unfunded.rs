@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use holdfast_commit::queue::CommitLock;
 use holdfast_proto::node::v1::{self, ChannelRecoveryState};
 use lightning::ln::types::ChannelId;
 
 use super::{OURS, World};
 use crate::{commits::Order, figures::Plan};
-use holdfast_lightning::commit::queue::CommitLock;
 
 #[test]
 fn money_pushed_with_an_unfunded_channel_does_not_count() {

@@ -45,7 +45,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
-    use crate::commit::queue::CommitQueue;
+    use crate::queue::CommitQueue;
 
     #[tokio::test(start_paused = true)]
     async fn only_the_rows_of_concurrent_payments_wait_and_never_a_channel() {

@@ -48,8 +48,8 @@ pub struct CommitQueue {
     followed: Mutex<Option<Span>>,
     /// The commit loop sets it, unless the channels' keys are in this process.
     pub(super) signer: OnceLock<Arc<Steps>>,
-    pub(crate) unrevoked: UnrevokedHtlcs,
-    pub(crate) update_counts: UpdateCounts,
+    pub unrevoked: UnrevokedHtlcs,
+    pub update_counts: UpdateCounts,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -61,10 +61,10 @@ pub struct CommitLock<'a> {
     _guard: MutexGuard<'a, ()>,
 }
 
-#[cfg(test)]
+#[cfg(any(test, feature = "testing"))]
 impl CommitLock<'static> {
     /// For the unit tests of parts that have no commit loop.
-    pub(crate) fn for_test() -> Self {
+    pub fn for_test() -> Self {
         let mutex: &Mutex<()> = Box::leak(Box::new(Mutex::new(())));
         Self { _guard: mutex.lock().unwrap() }
     }
@@ -72,7 +72,7 @@ impl CommitLock<'static> {
 
 /// Everything that waits for the next commit, in the order in which it was pushed.
 #[derive(Default)]
-pub(crate) struct Pending {
+pub struct Pending {
     pub monitors: Vec<MonitorWrite>,
     /// They go to the store after the commit.
     pub snapshots: Vec<Snapshot>,
@@ -138,7 +138,7 @@ impl CommitQueue {
     }
 
     /// The signer's client, whose facts are part of each commit.
-    pub(crate) fn signer(&self) -> Option<&Steps> {
+    pub fn signer(&self) -> Option<&Steps> {
         self.signer.get().map(Arc::as_ref)
     }
 
@@ -178,7 +178,7 @@ impl CommitQueue {
 
     /// Like [`Self::effect`], for a row that a channel's next step is about to commit anyway. It gets a commit of its own
     /// only if none has begun after [`SOON`], so a silent peer cannot hold it back.
-    pub(crate) fn effect_soon(&self, effect: Effect) {
+    pub fn effect_soon(&self, effect: Effect) {
         self.stage(effect);
         let mut pending = self.pending();
         if pending.deadline.is_none() {
@@ -188,7 +188,7 @@ impl CommitQueue {
     }
 
     /// Like [`Self::effect`], for a row that depends on nothing in the channel manager, which is costly to encode.
-    pub(crate) fn stateless_effect(&self, effect: Effect) {
+    pub fn stateless_effect(&self, effect: Effect) {
         self.add_effect(effect, true);
         self.wake();
     }
@@ -230,7 +230,7 @@ impl CommitQueue {
     }
 
     /// Waits until the commit with this number is durable. Unlike [`Self::committed`], this requests none.
-    pub(crate) async fn durable(&self, commit: u64) {
+    pub async fn durable(&self, commit: u64) {
         // Fails only if the queue is dropped.
         let _ = self.committed.subscribe().wait_for(|done| *done >= commit).await;
     }
@@ -251,7 +251,7 @@ impl CommitQueue {
     }
 
     /// The number of the commit that covers everything pushed so far.
-    pub(crate) fn next_commit(&self) -> u64 {
+    pub fn next_commit(&self) -> u64 {
         self.pending().taken + 1
     }
 
@@ -261,12 +261,12 @@ impl CommitQueue {
     }
 
     /// Whether a channel has changed in the last second.
-    pub(crate) fn has_traffic(&self) -> bool {
+    pub fn has_traffic(&self) -> bool {
         self.pending().updated_at.is_some_and(|at| at.elapsed() < Duration::from_secs(1))
     }
 
     /// How many commits are done.
-    pub(crate) fn commits(&self) -> u64 {
+    pub fn commits(&self) -> u64 {
         *self.committed.borrow()
     }
 
@@ -276,7 +276,7 @@ impl CommitQueue {
     }
 
     /// Requests the commit that has waited for LDK's events, if there is one.
-    pub(crate) fn events_handled(&self) {
+    pub fn events_handled(&self) {
         if self.pending().awaits_events {
             self.wake();
         }
@@ -307,7 +307,7 @@ impl CommitQueue {
     }
 
     /// How long a payment may wait if that saves work. Zero unless many run at once.
-    pub(crate) fn linger_time(&self) -> Duration {
+    pub fn linger_time(&self) -> Duration {
         self.pending().linger.time()
     }
 
@@ -327,24 +327,24 @@ impl CommitQueue {
         }
     }
 
-    pub(crate) fn lock_state(&self) -> CommitLock<'_> {
+    pub fn lock_state(&self) -> CommitLock<'_> {
         // It guards no data of its own, and a panic ends the process anyway.
         CommitLock { _guard: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
     }
 
     /// Held while messages are completed. Lock it to wait until they have left.
-    pub(crate) fn lock_leaving(&self) -> MutexGuard<'_, ()> {
+    pub fn lock_leaving(&self) -> MutexGuard<'_, ()> {
         // It guards no data of its own.
         self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn pending(&self) -> MutexGuard<'_, Pending> {
+    pub fn pending(&self) -> MutexGuard<'_, Pending> {
         // Each change is a single step, so a panic cannot leave it half done.
         self.pending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Releases held messages, and returns whether there were any.
-    pub(crate) fn release_messages(&self, through: u64) -> bool {
+    pub fn release_messages(&self, through: u64) -> bool {
         let released = &mut self.pending().released;
         let any = *released < through;
         *released = through.max(*released);
@@ -357,24 +357,24 @@ impl CommitQueue {
 
     /// From now on, the handling of events and the fetching of messages belong to this commit's trace: that is when LDK
     /// signs and sends.
-    pub(crate) fn follow(&self, commit: &Span) {
+    pub fn follow(&self, commit: &Span) {
         if !commit.is_none() {
             *self.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(commit.clone());
         }
     }
 
     /// The span for handling events and fetching messages.
-    pub(crate) fn followed(&self) -> Span {
+    pub fn followed(&self) -> Span {
         self.followed.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(Span::none)
     }
 
     /// Ends the tracing for `commit`, because everything that waited for it is done.
-    pub(crate) fn follow_no_more(&self, commit: &Span) {
+    pub fn follow_no_more(&self, commit: &Span) {
         let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
         followed.take_if(|followed| followed.id() == commit.id());
     }
 
-    pub(crate) fn mark_committed(&self, commit: u64) {
+    pub fn mark_committed(&self, commit: u64) {
         self.committed.send_replace(commit);
     }
 

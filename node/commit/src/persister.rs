@@ -81,7 +81,7 @@ impl Turn {
 
 /// A monitor in the store: its last full encoding, and the updates on top of it.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Stored {
+pub struct Stored {
     /// A trim leaves this at the size of a large monitor, because a write of LDK's own would bring the history back.
     pub whole_bytes: usize,
     pub updates: u32,
@@ -100,7 +100,7 @@ impl BufferedPersister {
 
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
     /// while no leader ran, it takes it now: standbys keep only so many blocks.
-    pub(crate) fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
+    pub fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
         // The takeover may lie between two of LDK's requests, so it must not cover the next one.
@@ -337,7 +337,7 @@ mod tests {
 
     fn monitor() -> ChannelMonitor<InMemorySigner> {
         let (keys, stored) =
-            (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../../encoding/fixtures/monitor.bin"));
+            (KeysManager::new(&[1; 32], 0, 0, true), include_bytes!("../../encoding/fixtures/monitor.bin"));
         <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut &stored[..], (&keys, &keys)).unwrap().1
     }
 

@@ -11,7 +11,7 @@ use holdfast_signer_client::Ask;
 use lightning::ln::types::ChannelId;
 
 #[derive(Default)]
-pub(crate) struct UpdateCounts(Mutex<HashMap<ChannelId, u64>>);
+pub struct UpdateCounts(Mutex<HashMap<ChannelId, u64>>);
 
 impl UpdateCounts {
     pub fn get(&self, channel: &ChannelId) -> u64 {

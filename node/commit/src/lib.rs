@@ -1,15 +1,16 @@
 //! Makes state durable before anything that depends on it leaves the replica (P2).
 //!
 //! LDK pushes monitor updates, small records, transactions and messages into the [`queue`]. The [`committer`] writes the
-//! state in one batch with the channel manager, and only then releases the transactions and messages. Uses the store, the
-//! signer and LDK's traits, and no other group.
+//! state in one batch with the channel manager, and only then releases the transactions and messages.
+//!
+//! This crate may use the store's traits, the signer's client and LDK's traits. It knows no payment, peer or request.
 
 pub mod broadcaster;
-pub(crate) mod checkpoints;
+pub mod checkpoints;
 pub mod close_records;
 pub mod close_watch;
 pub mod committer;
-pub(crate) mod encode;
+pub mod encode;
 pub mod events;
 mod fold;
 pub mod held_messages;
@@ -23,7 +24,7 @@ pub mod queue;
 pub mod revocations;
 pub mod stored;
 mod trace;
-pub(crate) mod trim;
+pub mod trim;
 pub mod unrevoked;
 mod upcoming;
 mod update_counts;

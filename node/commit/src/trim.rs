@@ -5,7 +5,7 @@
 //! spends one. So:
 //!
 //! 1. A snapshot moves them from the stored monitor into a row of their own ([`trim`]). The running monitor never changes.
-//! 2. No monitor gets a block with a commitment that it [`lacks`]. A [leader](crate::run::chain) hands over instead.
+//! 2. No monitor gets a block with a commitment that it [`lacks`]. A leader hands over instead.
 //! 3. The takeover puts that one commitment back, and then gives the monitor the block.
 
 use bitcoin::{Transaction, Txid};

@@ -16,12 +16,12 @@ use super::{kv::BufferedKv, stored};
 const NAMESPACE: &str = "monitor-checkpoints";
 
 /// Whether the monitor has seen no spend of its funding, and attempts none.
-pub(crate) fn is_open<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>) -> bool {
+pub fn is_open<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>) -> bool {
     let is_unspent = |balance: &Balance| matches!(balance, Balance::ClaimableOnChannelClose { .. });
     !monitor.has_pending_claims() && monitor.get_claimable_balances().iter().any(is_unspent)
 }
 
-pub(crate) fn read(kv: &BufferedKv, channel: ChannelId) -> Option<BlockHash> {
+pub fn read(kv: &BufferedKv, channel: ChannelId) -> Option<BlockHash> {
     stored::read_or_skip(kv, NAMESPACE, &key(channel).key, |bytes| BlockHash::from_slice(bytes).ok())
 }
 

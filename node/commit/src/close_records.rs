@@ -104,13 +104,13 @@ impl CloseRecords {
     }
 
     /// Notes that `funding` is the channel's funding output.
-    pub(crate) fn watch(&self, channel_id: ChannelId, funding: OutPoint) {
+    pub fn watch(&self, channel_id: ChannelId, funding: OutPoint) {
         self.inner().fundings.insert(funding, channel_id);
     }
 
     /// Records `tx` if it closes one of our channels cooperatively. Returns the write to commit, if the transaction is
     /// new.
-    pub(crate) fn record(&self, tx: &Transaction) -> Option<KvWrite> {
+    pub fn record(&self, tx: &Transaction) -> Option<KvWrite> {
         let funding = closes(tx)?;
         let mut inner = self.inner();
         let channel_id = *inner.fundings.get(&funding)?;
@@ -120,7 +120,7 @@ impl CloseRecords {
     }
 
     /// Drops the records of a channel that is resolved for good. Returns the writes to commit.
-    pub(crate) fn forget(&self, channel_id: ChannelId) -> impl Iterator<Item = KvWrite> + use<> {
+    pub fn forget(&self, channel_id: ChannelId) -> impl Iterator<Item = KvWrite> + use<> {
         let mut inner = self.inner();
         inner.fundings.retain(|_, id| *id != channel_id);
         let signed = inner.signed.remove(&channel_id).map(|_| SIGNED);
