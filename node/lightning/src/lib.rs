@@ -16,21 +16,15 @@
 //! - [`quarantine`]: sets aside what has crashed the last leaders.
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
 
-pub mod calls;
 pub mod channels;
-mod clock;
-pub mod gateways;
 pub mod gossip;
 pub mod ldk;
 pub mod ledger;
 pub mod logger;
-pub mod metrics;
 pub mod onchain;
 pub mod payments;
 pub mod peers;
 pub mod precautions;
-pub mod quarantine;
-pub mod restore;
 pub mod run;
 pub mod settled;
 pub mod start;

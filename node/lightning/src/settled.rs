@@ -28,6 +28,7 @@ use bitcoin::{Block, Transaction, Txid};
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
+use holdfast_requests::calls::{Calls, pending::PendingSend};
 use holdfast_wallet::Wallet;
 use tokio::{
     sync::{RwLock, RwLockReadGuard},
@@ -35,10 +36,7 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{
-    calls::{Calls, pending::PendingSend},
-    ledger::Ledger,
-};
+use crate::ledger::Ledger;
 
 /// The namespace of replacements, by the txid that was replaced.
 pub const REPLACED: &str = "replaced";

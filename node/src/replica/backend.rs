@@ -8,12 +8,7 @@ use std::{
 use async_trait::async_trait;
 use holdfast_api::{Backend, Books, EventSource, Htlcs, NodeOps, Operators, Rows, Watched};
 use holdfast_lightning::{
-    calls::{
-        key_use,
-        parse::{hash, time},
-    },
     channels::{HtlcsInFlight, backup, recovery::record},
-    gateways,
     ledger::entry_message,
     payments::{
         decode::decode,
@@ -23,7 +18,6 @@ use holdfast_lightning::{
         records::{self, current_payment_message, invoice_message, payment_message, undecided_message},
     },
     peers::storage,
-    restore::{DATABASE_BEHIND, MAY_BE_LOST, Restore},
 };
 use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_proto::{
@@ -33,6 +27,14 @@ use holdfast_proto::{
         v1::{self, list_payments_request::Start},
     },
     scope::Scope,
+};
+use holdfast_requests::{
+    calls::{
+        key_use,
+        parse::{hash, time},
+    },
+    gateways,
+    restore::{DATABASE_BEHIND, MAY_BE_LOST, Restore},
 };
 
 use super::{Replica, Role, members};

@@ -4,16 +4,16 @@ use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 use holdfast_api::{LeaderCalls, NodeOps, caller};
-use holdfast_lightning::{
-    LightningNode,
-    calls::parse,
-    quarantine::{Suspect, trail::blamed},
-};
+use holdfast_lightning::LightningNode;
 use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{
     error::Error,
     node::{duration, signed, v1},
     scope::Scope,
+};
+use holdfast_requests::{
+    calls::parse,
+    quarantine::{Suspect, trail::blamed},
 };
 use tokio::task::block_in_place;
 

@@ -10,8 +10,8 @@ use std::{
     time::Duration,
 };
 
-use holdfast_lightning::quarantine::Crash;
 use holdfast_ops::progress::Hang;
+use holdfast_requests::quarantine::Crash;
 use holdfast_store::postgres::{PgConfig, PgStore};
 
 /// A takeover waits at most this long for the record.

@@ -1,11 +1,12 @@
 //! Checks the calls for an earlier node's history, and passes them to the store.
 
-use holdfast_lightning::{LightningNode, calls::parse};
+use holdfast_lightning::LightningNode;
 use holdfast_proto::{
     Message,
     error::Error,
     node::v1::{self, PaymentDirection, PaymentStatus, find_imported_request::Start},
 };
+use holdfast_requests::calls::parse;
 use holdfast_store::postgres::{PageOutcome, PgReader};
 
 /// The node's own indexes continue above the imported ones, and must stay below 2^53.

@@ -2,12 +2,13 @@
 
 use std::collections::HashSet;
 
-use holdfast_lightning::{LightningNode, restore::OWNER_LOST};
+use holdfast_lightning::LightningNode;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
     scope::Scope,
 };
+use holdfast_requests::restore::OWNER_LOST;
 use holdfast_store::postgres::PgReader;
 use tokio::task::block_in_place;
 

@@ -5,12 +5,11 @@ use std::{
     sync::{Arc, PoisonError, atomic::Ordering},
 };
 
-use holdfast_lightning::{
-    Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, Warm, metrics::NodeMetrics,
-};
+use holdfast_lightning::{Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, Warm};
 use holdfast_model::Loaded;
 use holdfast_net::Outbound;
 use holdfast_proto::error::Error;
+use holdfast_requests::metrics::NodeMetrics;
 use holdfast_signer_client::{Fatal, Options, RemoteKeys, Transport};
 use holdfast_store::{
     measured::CommitTimes,

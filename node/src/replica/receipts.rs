@@ -6,13 +6,14 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::try_join_all;
 use holdfast_api::EventSource;
-use holdfast_lightning::{LightningNode, calls::parse};
+use holdfast_lightning::LightningNode;
 use holdfast_model::{Direction, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
     receipts::{ASKED_AT_ONCE, SIGNED_AT_ONCE},
 };
+use holdfast_requests::calls::parse;
 use holdfast_store::postgres::{PgReader, ReceiptRow};
 use tokio::{sync::watch, task::spawn_blocking, time::Instant};
 

@@ -7,6 +7,7 @@ use holdfast_chain::MAX_FEE_RATE;
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{KvKey, KvWrite};
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::calls::parse;
 use lightning::{
     chain::{chaininterface::FEERATE_FLOOR_SATS_PER_KW, channelmonitor::Balance},
     ln::{script::ShutdownScript, types::ChannelId},
@@ -18,7 +19,6 @@ use super::{
     Channels,
     open::{misuse, sat_per_kw},
 };
-use crate::calls::parse;
 
 /// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
 /// cannot change its destination.

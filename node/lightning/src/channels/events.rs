@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use holdfast_chain::FeeEstimates;
 use holdfast_commit::queue::{CommitLock, CommitQueue};
 use holdfast_model::Effect;
+use holdfast_requests::{metrics::NodeMetrics, restore::Restore};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
 use lightning::{
@@ -27,9 +28,7 @@ use super::{
 };
 use crate::{
     ldk::{ChainMonitor, ChannelManager, Router, Sweeper},
-    metrics::NodeMetrics,
     peers::dialer::Dialer,
-    restore::Restore,
 };
 
 /// Handles LDK's events about channels.

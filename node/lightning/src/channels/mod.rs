@@ -39,6 +39,10 @@ use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
 use holdfast_commit::kv::BufferedKv;
 use holdfast_model::{ChannelRow, Page};
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::{
+    calls::{Calls, outcomes::Outcomes, parse},
+    restore::{Doubt, Forgotten, Restore},
+};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Wallet, WalletError};
 use lightning::{
@@ -55,10 +59,8 @@ use self::{
     unfunded::Unfunded,
 };
 use super::{
-    calls::{Calls, outcomes::Outcomes, parse},
     ldk::{ChainMonitor, ChannelManager, Router},
     peers::{dialer::Dialer, gate::dust, restriction::Restriction},
-    restore::{Doubt, Forgotten, Restore},
 };
 
 /// Twice the confirmations at which a channel is ready.

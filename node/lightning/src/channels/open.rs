@@ -14,6 +14,16 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{Push, approve_request::What},
 };
+use holdfast_requests::{
+    calls::{
+        idempotency::{Asked, Key},
+        limits,
+        mempool::{CHANGE_UNCONFIRMED, Mempool},
+        outcomes::Outcomes,
+        parse,
+    },
+    restore::{MAY_BE_LOST, may_be_done},
+};
 use holdfast_wallet::{Reserve, WalletError};
 use lightning::util::{
     config::{ChannelHandshakeConfig, UserConfig},
@@ -28,18 +38,7 @@ use super::{
     reserve::RESERVE_UNCONFIRMED,
     user_id,
 };
-use crate::{
-    calls::{
-        idempotency::{Asked, Key},
-        limits,
-        mempool::{CHANGE_UNCONFIRMED, Mempool},
-        outcomes::Outcomes,
-        parse,
-    },
-    peers::must_be_another,
-    precautions,
-    restore::{MAY_BE_LOST, may_be_done},
-};
+use crate::{peers::must_be_another, precautions};
 
 /// The smallest channel that LDK opens.
 const MIN_CAPACITY_SAT: u64 = 1000;

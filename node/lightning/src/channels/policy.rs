@@ -7,13 +7,14 @@ use std::ops::RangeInclusive;
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::calls::limits;
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::MIN_CLTV_EXPIRY_DELTA},
     util::{config::ChannelConfigUpdate, errors::APIError},
 };
 
 use super::{Channels, message::forward_limits_msat, open::misuse};
-use crate::{calls::limits, peers::restriction::Restriction};
+use crate::peers::restriction::Restriction;
 
 /// In parts per million. A fee above the payment itself must be a mistake.
 const MAX_FEE_PPM: u32 = 1_000_000;

@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_hub::Graph as _;
+use holdfast_requests::clock::since_epoch;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wire::gossip::Gossip;
 use lightning::{
@@ -15,7 +16,7 @@ use lightning::{
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{graph, intake::Intake};
-use crate::{clock::since_epoch, ldk::Graph};
+use crate::ldk::Graph;
 
 const LOOK: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(60);

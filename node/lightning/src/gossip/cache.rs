@@ -142,6 +142,7 @@ mod tests {
         secp256k1::{PublicKey, Secp256k1, SecretKey},
     };
     use holdfast_model::NotCached;
+    use holdfast_requests::clock::since_epoch;
     use lightning::{
         ln::msgs::UnsignedChannelUpdate,
         routing::router::{Path, RouteHop},
@@ -150,7 +151,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::clock::since_epoch;
 
     #[derive(Default)]
     struct Stored(HashMap<String, Vec<u8>>);

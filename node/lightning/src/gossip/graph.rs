@@ -5,12 +5,13 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, timestamp, v1},
 };
+use holdfast_requests::calls::parse;
 use lightning::routing::gossip::{
     ChannelInfo, ChannelUpdateInfo, NodeAnnouncementInfo, NodeId, NodeInfo, ReadOnlyNetworkGraph,
 };
 
 use super::scid;
-use crate::{calls::parse, ldk::Graph};
+use crate::ldk::Graph;
 
 /// The default and the largest number of entries on a page. An answer must stay below gRPC's limit of 4 MB.
 const PAGE: usize = 100;
@@ -231,6 +232,7 @@ mod tests {
         Network,
         secp256k1::{Secp256k1, SecretKey},
     };
+    use holdfast_requests::clock::unix_now;
     use lightning::{
         ln::msgs::{SocketAddress, UnsignedChannelUpdate, UnsignedNodeAnnouncement},
         routing::gossip::{NetworkGraph, NodeAlias},
@@ -238,7 +240,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::{clock::unix_now, logger::TracingLogger};
+    use crate::logger::TracingLogger;
 
     fn key(number: u8) -> PublicKey {
         SecretKey::from_slice(&[number; 32]).unwrap().public_key(&Secp256k1::new())

@@ -7,11 +7,12 @@ use std::{cmp::Reverse, collections::BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_proto::{error::Error, node::v1, scid};
+use holdfast_requests::calls::parse;
 use lightning::ln::channel_state::ChannelDetails;
 use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
 
 use super::graph;
-use crate::{calls::parse, ldk::Router};
+use crate::ldk::Router;
 
 /// More would make the invoice too long for a QR code.
 const MAX_HINTS: usize = 3;

@@ -18,6 +18,7 @@ use holdfast_proto::{
     front::v1,
     node::v1::{DescribeGraphRequest, DescribeGraphResponse},
 };
+use holdfast_requests::clock::unix_now;
 use holdfast_wire::{
     gossip::{Gossip, Spends, Subject, funding_script},
     message::encode,
@@ -37,7 +38,7 @@ use tokio::{
 
 use self::{early::EarlyPolicies, postponed::Postponed};
 use super::funding::{Announced, Funding};
-use crate::{clock::unix_now, ldk::Graph};
+use crate::ldk::Graph;
 
 /// How many messages are checked at a time. About a third of them wait for bitcoind.
 const AT_A_TIME: usize = 8;
@@ -376,6 +377,7 @@ impl UtxoLookup for FoundOutput {
 mod tests {
     use bitcoin::{Amount, Network};
     use holdfast_hub::Graph as _;
+    use holdfast_requests::clock::since_epoch;
     use holdfast_wire::{
         bolt8::Keypair,
         testing::{Channel, node_announcement},
@@ -383,7 +385,7 @@ mod tests {
     use lightning::ln::chan_utils::make_funding_redeemscript;
 
     use super::*;
-    use crate::{clock::since_epoch, logger::TracingLogger};
+    use crate::logger::TracingLogger;
 
     /// Only channel 7 is on the chain.
     fn start() -> (Arc<Intake>, Channel, u32) {

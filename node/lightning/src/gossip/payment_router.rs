@@ -14,6 +14,7 @@ use std::{
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
 use holdfast_model::RoutingPolicy;
+use holdfast_requests::clock::unix_now;
 use holdfast_routing::{Map, Memory, Obstacle, Pathfinder, Query, Step, Time, Wishes};
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
@@ -38,7 +39,6 @@ use crate::{
         outbound::{as_first_hop, hindrance},
         small_payments::{SmallPayments, is_small},
     },
-    clock::unix_now,
     ldk::Graph,
 };
 

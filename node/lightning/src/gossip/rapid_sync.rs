@@ -11,14 +11,12 @@ use holdfast_net::{
     Outbound,
     fetch::{self, Source},
 };
+use holdfast_requests::clock::unix_now;
 use lightning::routing::gossip::NetworkGraph;
 use lightning_rapid_gossip_sync::{GraphSyncError, RapidGossipSync};
 
 use super::intake::Intake;
-use crate::{
-    clock::unix_now,
-    ldk::{Graph, Logger},
-};
+use crate::ldk::{Graph, Logger};
 
 /// The main network's whole graph has about 6 MB. LDK itself limits its content.
 const LIMIT: usize = 32 << 20;

@@ -22,6 +22,7 @@ use holdfast_proto::{
     error::Error,
     node::{count, timestamp, v1, v1::LedgerAccountState as State},
 };
+use holdfast_requests::clock::since_epoch;
 use lightning::{events::EventsProvider, ln::types::ChannelId};
 use tokio::{
     sync::{Notify, watch},
@@ -33,7 +34,7 @@ use super::{
     Ledger, LedgerParts, gain,
     holdings::{Holding, shares},
 };
-use crate::{channels::recovery::record, clock::since_epoch};
+use crate::channels::recovery::record;
 
 const EVERY: Duration = Duration::from_secs(10);
 /// The first check lets a takeover finish.

@@ -7,6 +7,12 @@ use holdfast_proto::{
     error::Error,
     node::{signed, v1},
 };
+use holdfast_requests::calls::{
+    idempotency::{Asked, Key},
+    mempool::unavailable,
+    parse,
+    pending::SendDetails,
+};
 use holdfast_wallet::{Bump, Outbid};
 use tokio::task::block_in_place;
 
@@ -17,15 +23,7 @@ use super::{
     publish::ReservedCoins,
     withdrawals::origins,
 };
-use crate::{
-    calls::{
-        idempotency::{Asked, Key},
-        mempool::unavailable,
-        parse,
-        pending::SendDetails,
-    },
-    settled::versions,
-};
+use crate::settled::versions;
 
 impl Onchain {
     /// Replaces the transaction or its whole chain, or adds a child that pays for both.

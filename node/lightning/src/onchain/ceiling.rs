@@ -5,11 +5,11 @@ use std::{future::pending, sync::Arc, time::Duration};
 use bitcoin::{Amount, FeeRate, OutPoint};
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::error::Error;
+use holdfast_requests::{calls::pending::SendDetails, gateways::is_denial};
 use holdfast_wallet::{Pays, Spend, WalletError};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Onchain, errors::wallet_error, publish::ReservedCoins, withdrawals::record::Withdrawal};
-use crate::{calls::pending::SendDetails, gateways::is_denial};
 
 /// How often to look for a new block.
 const LOOK: Duration = Duration::from_secs(1);

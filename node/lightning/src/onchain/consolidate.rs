@@ -8,6 +8,11 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
+use holdfast_requests::calls::{
+    idempotency::{Asked, Key},
+    limits, parse,
+    pending::SendDetails,
+};
 use holdfast_wallet::Consolidation;
 use tokio::{task::block_in_place, time::sleep};
 
@@ -16,11 +21,6 @@ use super::{
     errors::{internal, wallet_error},
     publish::ReservedCoins,
     withdrawals::fate::Versions,
-};
-use crate::calls::{
-    idempotency::{Asked, Key},
-    limits, parse,
-    pending::SendDetails,
 };
 
 const USUAL_COINS: u32 = 500;

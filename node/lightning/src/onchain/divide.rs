@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use bitcoin::FeeRate;
 use holdfast_proto::error::Error;
+use holdfast_requests::calls::pending::SendDetails;
 
 use super::{Onchain, errors::wallet_error, publish::ReservedCoins};
-use crate::calls::pending::SendDetails;
 
 impl Onchain {
     /// Runs until dropped.

@@ -2,9 +2,10 @@
 
 use bdk_wallet::error::CreateTxError;
 use holdfast_proto::error::Error;
+use holdfast_requests::calls::mempool::CHANGE_UNCONFIRMED;
 use holdfast_wallet::WalletError;
 
-use crate::{calls::mempool::CHANGE_UNCONFIRMED, channels::reserve::RESERVE_UNCONFIRMED};
+use crate::channels::reserve::RESERVE_UNCONFIRMED;
 
 pub fn wallet_error(error: WalletError) -> Error {
     let field = match &error {

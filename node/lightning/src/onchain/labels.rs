@@ -5,10 +5,9 @@ use std::sync::Arc;
 use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::{Deposit, Effect, Page};
 use holdfast_proto::error::Error;
+use holdfast_requests::restore::OWNER_LOST;
 use holdfast_wallet::{Form, TellDeposit, Wallet};
 use lightning::util::persist::KVStoreSync;
-
-use crate::restore::OWNER_LOST;
 
 const NAMESPACE: &str = "labels";
 /// The longest label, in bytes, that BIP 329 requires wallets to accept.

@@ -26,23 +26,21 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
-use holdfast_signer_client::RemoteKeys;
-use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
-use tokio::task::block_in_place;
-
-use self::{labels::Kind, withdrawals::unknown::MempoolSearch};
-use super::{
+use holdfast_requests::{
     calls::{
         Calls,
         idempotency::{Asked, Key},
         parse,
     },
-    channels::Channels,
     gateways::Gateways,
-    precautions,
     restore::Restore,
-    settled::Settled,
 };
+use holdfast_signer_client::RemoteKeys;
+use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
+use tokio::task::block_in_place;
+
+use self::{labels::Kind, withdrawals::unknown::MempoolSearch};
+use super::{channels::Channels, precautions, settled::Settled};
 
 /// The operators' calls for the on-chain wallet.
 pub struct Onchain {

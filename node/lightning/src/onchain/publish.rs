@@ -1,8 +1,8 @@
 //! Has a transaction signed, and sends it. The signers count every signature for good, so the signature decides:
 //!
-//! 1. The caller takes the turn, builds the transaction, and [asks bitcoind](crate::calls::mempool).
+//! 1. The caller takes the turn, builds the transaction, and [asks bitcoind](holdfast_requests::calls::mempool).
 //! 2. The unsigned transaction is committed. After that, no cancellation or revocation stops it.
-//! 3. The signers record that commit's [count](crate::restore), so that no database can lose it unnoticed. Then they sign.
+//! 3. The signers record that commit's [count](holdfast_requests::restore), so that no database can lose it unnoticed. Then they sign.
 //!    After an error or a takeover, the leader asks for the same signature again.
 //! 4. The signed transaction is committed, and then broadcast at each block, whatever bitcoind says.
 //!
@@ -14,6 +14,13 @@ use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
+use holdfast_requests::{
+    calls::{
+        mempool::Mempool,
+        pending::{PendingSend, SendDetails},
+    },
+    restore::GUARD_BEHIND,
+};
 use holdfast_wallet::Wallet;
 use lightning::{chain::chaininterface::BroadcasterInterface, sign::EntropySource};
 use tokio::{sync::MutexGuard, task::block_in_place, time::sleep};
@@ -22,13 +29,6 @@ use super::{
     Onchain,
     labels::{self, Kind},
     withdrawals::{origins, record::Withdrawal},
-};
-use crate::{
-    calls::{
-        mempool::Mempool,
-        pending::{PendingSend, SendDetails},
-    },
-    restore::GUARD_BEHIND,
 };
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,11 +5,11 @@ use holdfast_proto::{
     error::Error,
     node::{signed, v1},
 };
+use holdfast_requests::calls::{limits, parse};
 use holdfast_wallet::{Pays, Spend};
 use tokio::task::block_in_place;
 
 use super::{Onchain, errors::wallet_error, withdrawals::request::coins};
-use crate::calls::{limits, parse};
 
 impl Onchain {
     pub async fn quote(&self, request: &v1::QuoteFeeRequest) -> Result<v1::QuoteFeeResponse, Error> {

@@ -8,11 +8,11 @@ use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
+use holdfast_requests::calls::limits;
 use lightning_block_sync::{BlockData, BlockSource};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{Onchain, errors::wallet_error};
-use crate::calls::limits;
 
 const BLOCKS_A_CALL: u32 = 144;
 const RETRY: Duration = Duration::from_secs(30);

@@ -8,6 +8,7 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, timestamp, v1},
 };
+use holdfast_requests::calls::limits;
 use holdfast_wallet::Listed;
 use tokio::task::block_in_place;
 
@@ -16,7 +17,6 @@ use super::{
     errors::{internal, wallet_error},
     labels::{self, Kind},
 };
-use crate::calls::limits;
 
 /// Places in the list, each with its transaction if that is in memory.
 type Found = BTreeMap<TransactionPlace, Option<Listed>>;

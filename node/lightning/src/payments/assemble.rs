@@ -6,6 +6,13 @@ use bitcoin::Network;
 use holdfast_chain::Bitcoind;
 use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_model::Records;
+use holdfast_requests::{
+    calls::{Calls, outcomes::Outcomes},
+    gateways::Gateways,
+    metrics::NodeMetrics,
+    quarantine::Quarantine,
+    restore::Restore,
+};
 use holdfast_signer_client::RemoteKeys;
 use tokio::task::block_in_place;
 
@@ -27,13 +34,8 @@ use super::{
     },
 };
 use crate::{
-    calls::{Calls, outcomes::Outcomes},
-    gateways::Gateways,
     ldk::{ChannelManager, MessageRouter, Router},
-    metrics::NodeMetrics,
     peers::dialer::Dialer,
-    quarantine::Quarantine,
-    restore::Restore,
 };
 
 pub struct PaymentParts {

@@ -98,11 +98,12 @@ mod tests {
     };
     use holdfast_orders::{Bill, payout};
     use holdfast_proto::node::v1::{self, decode_response::Content};
+    use holdfast_requests::calls::parse;
     use holdfast_signer::rules::{RulesConfig, invoice::check_invoice};
     use lightning::offers::{offer::OfferBuilder, refund::RefundBuilder};
 
     use super::*;
-    use crate::{calls::parse, payments::decode::decode};
+    use crate::payments::decode::decode;
 
     /// Every network that the configuration accepts.
     const NETWORKS: [(Network, v1::Network, &str); 4] = [

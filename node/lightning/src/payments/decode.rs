@@ -8,6 +8,7 @@ use holdfast_proto::{
         v1::{self, decode_response::Content},
     },
 };
+use holdfast_requests::calls::parse;
 use lightning::offers::{
     offer::{Amount, Offer},
     refund::Refund,
@@ -15,7 +16,6 @@ use lightning::offers::{
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 
 use super::{bolt11, bolt12, records::moment};
-use crate::calls::parse;
 
 pub fn decode(text: &str) -> Result<v1::DecodeResponse, Error> {
     let payee = parse::payee("text", text)?;

@@ -9,6 +9,11 @@ use holdfast_proto::{
     node::default_max_fee_msat,
     signer::v1::{Payment, PaymentNote, approve_request::What},
 };
+use holdfast_requests::{
+    calls::outcomes::{Outcomes, inbound_id},
+    clock::unix_now,
+    metrics::NodeMetrics,
+};
 use holdfast_routing::Report;
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
@@ -35,11 +40,8 @@ use super::{
     },
 };
 use crate::{
-    calls::outcomes::{Outcomes, inbound_id},
-    clock::unix_now,
     gossip::payment_router::is_filler,
     ldk::{ChannelManager, Router},
-    metrics::NodeMetrics,
 };
 
 /// Handles LDK's events about payments.
@@ -247,7 +249,7 @@ impl PaymentEvents {
         if let Err(error) = self.approve_invoice(invoice, max_fee_msat, spare_msat, note) {
             tracing::warn!(%payment_id, %error, "the signer refused to approve a BOLT 12 invoice");
             // As above: the signers can learn of an old image before the leader does.
-            if crate::restore::is_guard_behind(&error) {
+            if holdfast_requests::restore::is_guard_behind(&error) {
                 return;
             }
             self.accepted.invoice_refused(locked, payment_id.0, &error);

@@ -5,8 +5,7 @@ use std::sync::Arc;
 use holdfast_commit::kv::BufferedKv;
 use holdfast_model::{Direction, ReadError};
 use holdfast_proto::error::Error;
-
-use crate::calls::Calls;
+use holdfast_requests::calls::Calls;
 
 /// Spares other nodes a query for each payment.
 const MARK: (&str, &str) = ("imported", "expected");

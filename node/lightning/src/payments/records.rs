@@ -14,6 +14,7 @@ use holdfast_proto::{
         v1::{self, FailureReason},
     },
 };
+use holdfast_requests::{calls::parse, clock::unix_now};
 use holdfast_routing::{
     Obstacle,
     failure::{self, Failure},
@@ -28,9 +29,9 @@ use lightning::{
 use lightning_invoice::SignedRawBolt11Invoice;
 
 use super::expiry;
-use crate::{calls::parse, clock::unix_now, gossip::scid, payments::routes::obstacle_message};
+use crate::{gossip::scid, payments::routes::obstacle_message};
 
-/// Describes a sent payment that [lost commits](crate::restore) may have paid, although it has no row or a failed one.
+/// Describes a sent payment that [lost commits](holdfast_requests::restore) may have paid, although it has no row or a failed one.
 pub fn undecided_message(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {
     match row {
         Some(row) => {

@@ -6,11 +6,11 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
+use holdfast_requests::calls::limits;
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA, Obstacle};
 use lightning::routing::router::{Path, Payee, Route, RouteParameters};
 
 use crate::{
-    calls::limits,
     gossip::scid,
     ldk::{ChannelManager, Router},
 };

@@ -9,11 +9,9 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_requests::calls::{Calls, parse};
 
-use crate::{
-    calls::{Calls, parse},
-    ldk::{ChannelManager, Router},
-};
+use crate::ldk::{ChannelManager, Router};
 
 /// By node id. Each record is the change that has blocked the node.
 const BLOCKED: &str = "blocked-nodes";

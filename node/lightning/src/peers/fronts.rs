@@ -10,8 +10,7 @@ use holdfast_proto::{
     identity::{Identity, Role},
     node::{count, v1},
 };
-
-use crate::calls::Calls;
+use holdfast_requests::calls::Calls;
 
 /// The name of a replica's own front. No certificate can have it, so nobody can cut it off.
 pub const BUILT_IN: &str = "(built-in)";

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
 use holdfast_hub::{ChannelMessage, Graph, Node, Relation};
+use holdfast_requests::quarantine::{Quarantine, Suspect, trail::blame};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wire::{bolt8::Secret, gossip::Gossip};
 use lightning::{
@@ -22,7 +23,6 @@ use super::{
 use crate::{
     gossip::intake::Intake,
     ldk::{ChannelManager, Logger, MessageRouter, Router},
-    quarantine::{Quarantine, Suspect, trail::blame},
 };
 
 pub type OnionMessenger = lightning::onion_message::messenger::OnionMessenger<

@@ -22,12 +22,10 @@ use holdfast_proto::{
     error::Error,
     node::{count, v1},
 };
+use holdfast_requests::calls::{Calls, parse};
 
 use self::{dialer::Dialer, storage::PeerStorage};
-use crate::{
-    calls::{Calls, parse},
-    ldk::ChannelManager,
-};
+use crate::ldk::ChannelManager;
 
 /// The operators' calls for peers.
 pub struct Peers {

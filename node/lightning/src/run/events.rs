@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_commit::{events::LockedEventHandler, queue::CommitLock};
+use holdfast_requests::quarantine::{Quarantine, Suspect, trail::blame};
 use lightning::events::Event;
 
 use crate::{
@@ -10,7 +11,6 @@ use crate::{
     ledger::Ledger,
     payments::{events::PaymentEvents, sending::parts::owner},
     peers::{dialer::Dialer, gate::unanswered::Unanswered, handlers::OnionMessenger},
-    quarantine::{Quarantine, Suspect, trail::blame},
 };
 
 pub struct Events {

@@ -1,4 +1,4 @@
-//! Keeps the connections that the node needs while its state [may be old](crate::restore), and ends the others.
+//! Keeps the connections that the node needs while its state [may be old](holdfast_requests::restore), and ends the others.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 

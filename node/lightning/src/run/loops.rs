@@ -9,6 +9,7 @@ use futures::{FutureExt, future::BoxFuture};
 use holdfast_chain::Bitcoind;
 use holdfast_hub::PeerInfo;
 use holdfast_net::{Outbound, fetch::Source};
+use holdfast_requests::clock::unix_now;
 use lightning::{
     ln::{
         msgs::{ChannelMessageHandler, OnionMessageHandler},
@@ -32,7 +33,6 @@ use super::{
 };
 use crate::{
     channels::{backup::returned::ReturnedBackups, reserve::ReserveState},
-    clock::unix_now,
     gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
     ldk::Router,
     logger::TracingLogger,

@@ -28,21 +28,23 @@ use holdfast_proto::{
     error::Error,
     node::{count, timestamp, v1},
 };
+use holdfast_requests::{
+    calls::{Calls, signed_order},
+    gateways::Gateways,
+    quarantine::Quarantine,
+};
 use holdfast_signer_client::RemoteKeys;
 use lightning::{ln::channel_state::ChannelDetails, types::features::NodeFeatures};
 use tokio::task::block_in_place;
 
 use super::{
-    calls::{Calls, signed_order},
     channels::{Channels, recovery::keeper::Recoveries},
-    gateways::Gateways,
     gossip::{announcement::Announcement, intake::Intake},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
     onchain::Onchain,
     payments::{Payments, forwarding::slots::SlotUsage},
     peers::{Peers, dialer::Dialer, fronts::FrontControl},
-    quarantine::Quarantine,
 };
 use crate::payments::routes::Routes;
 
@@ -99,7 +101,7 @@ impl LightningNode {
     pub fn gossip_age(&self) -> Option<std::time::Duration> {
         self.manager.list_usable_channels().first()?;
         let newest_s = self.intake.newest_policy_s(self.node_id().into()).unwrap_or(0);
-        Some(std::time::Duration::from_secs(crate::clock::unix_now().saturating_sub(newest_s.into())))
+        Some(std::time::Duration::from_secs(holdfast_requests::clock::unix_now().saturating_sub(newest_s.into())))
     }
 
     pub fn channel_count(&self) -> usize {

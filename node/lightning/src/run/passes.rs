@@ -2,11 +2,12 @@
 //! harness calls them in the order that a seed chooses.
 
 use holdfast_commit::{events::LockedEventHandler, policy_signatures::without_opening_onions, revocations};
+use holdfast_requests::quarantine::Suspect;
 use lightning::{chain::chaininterface::BroadcasterInterface, events::EventsProvider};
 use tokio::task::block_in_place;
 
 use super::{LightningNode, chain::sweep, events::Events};
-use crate::{peers::handlers::OnionMessenger, quarantine::Suspect};
+use crate::peers::handlers::OnionMessenger;
 
 impl LightningNode {
     /// Lets LDK finish the monitor updates that the last leader left behind. Peers may connect afterwards.

@@ -1,4 +1,4 @@
-//! The running node's part in noticing, and in accepting, that its database has [lost commits](crate::restore).
+//! The running node's part in noticing, and in accepting, that its database has [lost commits](holdfast_requests::restore).
 
 use std::cmp;
 
@@ -9,20 +9,22 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{PaymentNote, Progress},
 };
+use holdfast_requests::{
+    calls::parse,
+    gateways::{Spending, Subject},
+    restore::{OWNER_LOST, Restore},
+};
 use holdfast_wallet::SIGNERS_WINDOW;
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use tokio::task::{block_in_place, spawn_blocking};
 
 use super::{LightningNode, listen::peer_of_unspent};
 use crate::{
-    calls::parse,
-    gateways::{Spending, Subject},
     onchain::{
         labels::{self, Kind, skip_lost_addresses},
         withdrawals::record::Withdrawal,
     },
     payments::sending::notes::Notes,
-    restore::{OWNER_LOST, Restore},
 };
 
 /// The journal's times come from the signers' clocks, so the node reads it from this much earlier. That repeats nothing.

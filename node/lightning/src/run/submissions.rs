@@ -5,13 +5,13 @@ use holdfast_proto::{
     error::Error,
     node::v1::{self, fence_request::Subject, submit_request::Call},
 };
-
-use super::LightningNode;
-use crate::{
+use holdfast_requests::{
     calls::parse,
     gateways::{Spending, Submission, is_denial},
-    payments::records::{payment_message, undecided_message},
 };
+
+use super::LightningNode;
+use crate::payments::records::{payment_message, undecided_message};
 
 impl LightningNode {
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {

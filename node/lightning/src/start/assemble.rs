@@ -10,6 +10,7 @@ use holdfast_chain::Outbox;
 use holdfast_commit::committer::{Committer, LdkMachine};
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
+use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics};
 use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
 
 use self::{
@@ -29,11 +30,9 @@ use crate::{
     channels::{
         Channels, acceptance::Acceptance, history::History, recovery::keeper::Recoveries, reserve::ReservePolicy,
     },
-    gateways::Gateways,
     gossip::announcement::{Announcement, Announcer},
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
-    metrics::NodeMetrics,
     onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced},
     payments::{
         Payments,

@@ -9,14 +9,12 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_requests::restore::Restore;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::{msgs::ChannelReestablish, types::ChannelId};
 
 use super::{resume::Resume, state::Core};
-use crate::{
-    ldk::{ChainMonitor, ChannelManager},
-    restore::Restore,
-};
+use crate::ldk::{ChainMonitor, ChannelManager};
 
 pub struct Proofs {
     keys: Arc<RemoteKeys>,

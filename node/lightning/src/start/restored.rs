@@ -1,8 +1,9 @@
-//! Applies the decisions about a database that has [lost commits](crate::restore) to the channels that peers resume.
+//! Applies the decisions about a database that has [lost commits](holdfast_requests::restore) to the channels that peers resume.
 
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_requests::restore::{Restore, Resumption};
 use lightning::ln::{
     msgs::{ChannelReestablish, MessageSendEvent, UpdateAddHTLC},
     types::ChannelId,
@@ -10,10 +11,7 @@ use lightning::ln::{
 use tokio::time::Instant;
 
 use super::{proofs::Proofs, resume::Resume};
-use crate::{
-    peers::gate::hooks::GateHooks,
-    restore::{Restore, Resumption},
-};
+use crate::peers::gate::hooks::GateHooks;
 
 pub struct Restored {
     pub resume: Resume,

@@ -25,6 +25,7 @@ use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{policy_signatures, queue::CommitQueue};
 use holdfast_encoding::{CommitmentNumbers, EncodedChannel};
 use holdfast_proto::error::Error;
+use holdfast_requests::restore::{Forgotten, Restore};
 use holdfast_signer_client::{RemoteKeys, v1};
 use lightning::ln::{
     msgs::{ChannelReestablish, MessageSendEvent, UpdateAddHTLC},
@@ -32,11 +33,8 @@ use lightning::ln::{
 };
 
 use crate::{
-    channels::recovery::asked::Asked,
-    ldk::ChannelManager,
-    payments::forwarding::forwards::Forwards,
+    channels::recovery::asked::Asked, ldk::ChannelManager, payments::forwarding::forwards::Forwards,
     peers::gate::hooks::GateHooks,
-    restore::{Forgotten, Restore},
 };
 
 #[cfg(doc)]

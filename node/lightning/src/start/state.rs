@@ -17,6 +17,10 @@ use holdfast_commit::{
 use holdfast_encoding::EncodedManager;
 use holdfast_model::{Caches, Loaded, Reader};
 use holdfast_proto::absence;
+use holdfast_requests::{
+    clock::{since_epoch, unix_now},
+    restore::Restore,
+};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
 use lightning::{
@@ -45,13 +49,11 @@ use crate::{
         backup::ChannelKeys,
         spends::{SpendsListener, outpoints},
     },
-    clock::{since_epoch, unix_now},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
     logger::TracingLogger,
     onchain::labels::skip_lost_addresses,
     payments::forwarding::forwards::Forwards,
-    restore::Restore,
     run::{listen::peer_of_unspent, signer_first::SignerFirst},
 };
 

@@ -3,6 +3,7 @@
 use std::{collections::HashMap, sync::Arc};
 
 use holdfast_model::{Caches, Deposit, KvKey, RoutingPolicy};
+use holdfast_requests::restore::Restore;
 use holdfast_wallet::{SigningWallet, Wallet, WarmWallet};
 use lightning::{chain::BestBlock, util::ser::ReadableArgs};
 
@@ -16,7 +17,6 @@ use crate::{
     ldk::{Graph, MessageRouter, NoFilter, Router, Sweeper},
     onchain::{labels, withdrawals::unknown},
     payments::{offer_gate::KnownOffers, receiving::holds::Holds},
-    restore::Restore,
     sweeps::Sweeps,
 };
 

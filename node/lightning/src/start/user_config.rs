@@ -5,9 +5,10 @@
 //! into dust, so a peer that raises it can close the channel.
 
 use holdfast_model::Acceptance;
+use holdfast_requests::calls::limits::MAX_SAT;
 use lightning::util::config::UserConfig;
 
-use crate::{calls::limits::MAX_SAT, peers::gate::dust};
+use crate::peers::gate::dust;
 
 pub fn user_config(acceptance: &Acceptance) -> UserConfig {
     let mut config = UserConfig::default();

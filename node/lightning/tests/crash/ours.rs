@@ -18,10 +18,10 @@ use holdfast_lightning::{
     Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
     channels::{acceptance::Acceptance, reserve::ReservePolicy},
     ldk::{ChainMonitor, ChannelManager},
-    metrics::NodeMetrics,
     run::{chain::Chain, events::Events},
 };
 use holdfast_proto::signer::v1::Progress;
+use holdfast_requests::metrics::NodeMetrics;
 use lightning::{
     events::Event,
     ln::{

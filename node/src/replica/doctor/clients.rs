@@ -6,11 +6,11 @@ use std::{
 };
 
 use holdfast_doctor::{self as doctor, Check};
-use holdfast_lightning::gateways::WebhookStatus;
 use holdfast_proto::node::v1::{
     Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
+use holdfast_requests::gateways::WebhookStatus;
 
 /// A gateway reports its certificate every second.
 pub(super) const REPORT_LIFETIME: Duration = Duration::from_secs(10);

@@ -3,13 +3,12 @@
 use std::time::Duration;
 
 use holdfast_doctor::Check;
-use holdfast_lightning::{
-    onchain::withdrawals::stranded::StrandedWithdrawal, payments::forwarding::slots::SlotUsage, quarantine::Suspect,
-};
+use holdfast_lightning::{onchain::withdrawals::stranded::StrandedWithdrawal, payments::forwarding::slots::SlotUsage};
 use holdfast_proto::node::v1::{
     self, Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
+use holdfast_requests::quarantine::Suspect;
 
 /// `has_standby`, `balance`, `lost_channels` and `addresses_left` are absent if they did not arrive in time.
 pub(super) struct Facts {

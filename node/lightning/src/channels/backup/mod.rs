@@ -11,6 +11,7 @@ use std::{
 use bitcoin::{BlockHash, secp256k1::PublicKey};
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_proto::node::v1;
+use holdfast_requests::clock::unix_now;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
     chain::{channelmonitor::ChannelMonitor, transaction::OutPoint},
@@ -20,7 +21,6 @@ use lightning::{
 
 use super::{history::History, recovery::record, unfunded::Unfunded};
 use crate::{
-    clock::unix_now,
     ldk::{ChainMonitor, ChannelManager},
     peers::{
         dialer::Dialer,

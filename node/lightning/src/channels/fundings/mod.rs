@@ -24,6 +24,7 @@ use holdfast_commit::{
 };
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
+use holdfast_requests::calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes};
 use holdfast_signer_client::with_slots;
 use holdfast_wallet::{Pays, Reserve, SigningWallet, Spend, Wallet, WalletError};
 use lightning::{
@@ -35,10 +36,7 @@ use lightning::{
 use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
 use super::{close_limits::CloseLimits, commitment_fee::has_anchors, unfunded::Unfunded, user_id};
-use crate::{
-    calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes},
-    ldk::{ChainMonitor, ChannelManager},
-};
+use crate::ldk::{ChainMonitor, ChannelManager};
 
 const NAMESPACE: &str = "fundings";
 const FORMER_NAMESPACE: &str = "funding";

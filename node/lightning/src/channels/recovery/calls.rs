@@ -10,6 +10,7 @@ use holdfast_proto::{
         v1::{self, ChannelRecoveryState as State},
     },
 };
+use holdfast_requests::{calls::limits, clock::unix_now};
 use lightning::ln::types::ChannelId;
 use tokio::task::block_in_place;
 
@@ -18,7 +19,7 @@ use super::{
     outputs::CloseKind,
     record::{CONFIRMATIONS, Close, MOST_ADDRESSES, ParsedEntry, Recovery, Takes},
 };
-use crate::{calls::limits, clock::unix_now, peers::storage::entry::BackupEntry};
+use crate::peers::storage::entry::BackupEntry;
 
 /// Keeps an answer below gRPC's limit. The `holdfast` command splits a larger backup into several calls.
 const AT_ONCE: usize = 1000;

@@ -15,6 +15,7 @@ use bitcoin::{
 use holdfast_chain::{Bitcoind, Outbox, explain};
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
 use holdfast_model::KvKey;
+use holdfast_requests::calls::Calls;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
 use lightning::{
@@ -31,7 +32,6 @@ use super::{
     record::{self, CONFIRMATIONS, Close, FoundOutput, NAMESPACE, ParsedEntry, Recovery, RecoveryError, Search, Takes},
 };
 use crate::{
-    calls::Calls,
     channels::{spends::ChannelSpends, unfunded::Unfunded},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::{dialer::Dialer, storage},

@@ -10,14 +10,12 @@ use std::io;
 
 use bitcoin::{OutPoint, Transaction};
 use holdfast_commit::stored;
+use holdfast_requests::clock::unix_now;
 use lightning::ln::types::ChannelId;
 use tokio::task::block_in_place;
 
 use super::{keeper::Recoveries, record::Recovery};
-use crate::{
-    channels::{backup, spends::outpoints},
-    clock::unix_now,
-};
+use crate::channels::{backup, spends::outpoints};
 
 impl Recoveries {
     /// Examines the commitments that blocks have brought since the last call.

@@ -9,11 +9,12 @@ use holdfast_proto::{
     error::Error,
     node::{Word, unix_ms, v1},
 };
+use holdfast_requests::calls::limits;
 use lightning::ln::types::ChannelId;
 use serde::{Deserialize, Serialize};
 
 use super::outputs::{ANCHOR_SAT, CloseKind};
-use crate::{calls::limits, ldk::Sweeper, peers::storage::entry::BackupEntry};
+use crate::{ldk::Sweeper, peers::storage::entry::BackupEntry};
 
 /// The namespace of the records, by channel id in hex.
 pub const NAMESPACE: &str = "channel-recovery";

@@ -15,6 +15,11 @@ use holdfast_proto::{
     node::{count, signed, v1},
     quorum::{PENDING, is_pending},
 };
+use holdfast_requests::{
+    calls::{mempool::CHANGE_UNCONFIRMED, parse},
+    clock::unix_now,
+    restore::{GUARD_BEHIND, Restore},
+};
 use tokio::{
     sync::Semaphore,
     task::{JoinSet, block_in_place},
@@ -27,13 +32,7 @@ use super::{
     request::{Payees, order, ordered},
     state::{State, decide},
 };
-use crate::{
-    calls::{mempool::CHANGE_UNCONFIRMED, parse},
-    channels::reserve::RESERVE_UNCONFIRMED,
-    clock::unix_now,
-    onchain::Onchain,
-    restore::{GUARD_BEHIND, Restore},
-};
+use crate::{channels::reserve::RESERVE_UNCONFIRMED, onchain::Onchain};
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Thousands can wait, and payments need the signers too.

@@ -8,6 +8,12 @@ use holdfast_proto::{
     node::{signed, v1},
     quorum::is_pending,
 };
+use holdfast_requests::calls::{
+    idempotency::Key,
+    mempool::CHANGE_UNCONFIRMED,
+    parse,
+    pending::{SendDetails, WithdrawalDetails},
+};
 use holdfast_wallet::Spend;
 
 use super::{
@@ -16,18 +22,10 @@ use super::{
     request::{Payees, Request, coins, order, orders, response},
     state::{Facts, State, decide, no_denial},
 };
-use crate::{
-    calls::{
-        idempotency::Key,
-        mempool::CHANGE_UNCONFIRMED,
-        parse,
-        pending::{SendDetails, WithdrawalDetails},
-    },
-    onchain::{
-        Onchain,
-        errors::{internal, wallet_error},
-        publish::ReservedCoins,
-    },
+use crate::onchain::{
+    Onchain,
+    errors::{internal, wallet_error},
+    publish::ReservedCoins,
 };
 
 impl Onchain {

@@ -14,6 +14,11 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::{
+    calls::pending::PendingSend,
+    clock::unix_now,
+    restore::{MAY_BE_LOST, may_be_done},
+};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{
@@ -21,12 +26,7 @@ use super::{
     record::{Status, WaitingWithdrawal, Withdrawal},
     request::order,
 };
-use crate::{
-    calls::pending::PendingSend,
-    clock::unix_now,
-    onchain::Onchain,
-    restore::{MAY_BE_LOST, may_be_done},
-};
+use crate::onchain::Onchain;
 
 /// Every replica holds the records in memory.
 const KEPT_S: u64 = 90 * 24 * 3600;

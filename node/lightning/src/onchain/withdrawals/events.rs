@@ -9,12 +9,13 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use bitcoin::Txid;
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::calls::key_use::record_name;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::progress::{Progress, Stage};
-use crate::{calls::key_use::record_name, onchain::Onchain};
+use crate::onchain::Onchain;
 
 const NAMESPACE: &str = "withdrawal-reports";
 /// A reorganisation is reported until the transaction has this many confirmations.

@@ -2,6 +2,10 @@
 
 use bitcoin::{OutPoint, Txid, hashes::Hash};
 use holdfast_proto::{error::Error, signer::v1::OrderState};
+use holdfast_requests::{
+    calls::{key_use::KeyUse, mempool::unavailable},
+    gateways::is_denial,
+};
 use holdfast_wallet::Pays;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
@@ -11,11 +15,7 @@ use super::{
     request::{Payees, Request},
     state::{Facts, KeyFact, Loss, OrderFacts, Tie},
 };
-use crate::{
-    calls::{key_use::KeyUse, mempool::unavailable},
-    gateways::is_denial,
-    onchain::Onchain,
-};
+use crate::onchain::Onchain;
 
 impl Onchain {
     /// Asks the signers only if the database has lost commits, and has neither the key nor a pending transaction.

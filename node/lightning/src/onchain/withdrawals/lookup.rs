@@ -14,18 +14,18 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::Txid;
 use holdfast_commit::stored;
 use holdfast_proto::{error::Error, node::v1};
-use tokio::time::timeout;
-
-use super::record::Withdrawal;
-use crate::{
+use holdfast_requests::{
     calls::{
         idempotency::Key,
         key_use::{self, FOUND_WITHDRAWALS, KeyResult, KeyUse, record_name},
     },
     gateways::Spending,
-    onchain::Onchain,
     restore::{MAY_BE_LOST, may_be_done},
 };
+use tokio::time::timeout;
+
+use super::record::Withdrawal;
+use crate::onchain::Onchain;
 
 /// The namespace of the keys whose request was refused after a loss. The value is the time at which that was accepted.
 const REFUSED: &str = "refused-withdrawals";

@@ -32,6 +32,10 @@ use std::sync::Arc;
 
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::{
+    calls::key_use::{self, KeyUse},
+    gateways::{Submission, is_denial},
+};
 use lightning::chain::chaininterface::BroadcasterInterface;
 
 use self::{
@@ -41,10 +45,6 @@ use self::{
     state::{State, decide, no_denial},
 };
 use super::Onchain;
-use crate::{
-    calls::key_use::{self, KeyUse},
-    gateways::{Submission, is_denial},
-};
 
 impl Onchain {
     /// Answers an operator's request.

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 
 use bitcoin::Txid;
 use holdfast_commit::{kv::BufferedKv, stored};
-
-use crate::calls::pending::SendDetails;
+use holdfast_requests::calls::pending::SendDetails;
 
 /// By txid: the transactions that it has replaced, or none if it is the first version of a withdrawal.
 const NAMESPACE: &str = "send-origins";
@@ -58,9 +57,9 @@ mod tests {
     use std::sync::Arc;
 
     use bitcoin::hashes::Hash;
+    use holdfast_requests::calls::pending::WithdrawalDetails;
 
     use super::*;
-    use crate::calls::pending::WithdrawalDetails;
 
     fn withdrawal(has_rival: bool) -> SendDetails {
         let details = WithdrawalDetails { token: None, order: String::new(), amount_sat: 1, fee_sat: 1, has_rival };

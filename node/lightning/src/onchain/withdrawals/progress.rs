@@ -5,15 +5,13 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
+use holdfast_requests::calls::key_use::{FOUND_WITHDRAWALS, record_name};
 use serde::{Deserialize, Serialize};
 
 use super::fate::Versions;
-use crate::{
-    calls::key_use::{FOUND_WITHDRAWALS, record_name},
-    onchain::{
-        Onchain,
-        labels::{self, Kind},
-    },
+use crate::onchain::{
+    Onchain,
+    labels::{self, Kind},
 };
 
 /// A withdrawal that has a signed transaction. Events store it as JSON.

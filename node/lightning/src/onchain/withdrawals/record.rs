@@ -8,15 +8,14 @@ use holdfast_proto::{
     error::Error,
     node::{timestamp, v1},
 };
-use serde::{Deserialize, Serialize};
-
-use crate::{
+use holdfast_requests::{
     calls::{
         idempotency::fingerprint,
         key_use::{WITHDRAWALS, record_name},
     },
     restore::may_be_done,
 };
+use serde::{Deserialize, Serialize};
 
 const NAMESPACE: &str = "waiting-withdrawals";
 /// The number of deleted records, so that no sequence number is used twice.

@@ -9,12 +9,10 @@ use holdfast_proto::{
     node::{AMOUNT_MISSING, signed, v1},
     signer::v1::{Order, Payout, SignedOrder, order::What},
 };
+use holdfast_requests::calls::{idempotency::Key, limits, parse};
 use holdfast_wallet::Pays;
 
-use crate::{
-    calls::{idempotency::Key, limits, parse},
-    onchain::{Onchain, labels},
-};
+use crate::onchain::{Onchain, labels};
 
 /// A well-formed request.
 pub(super) struct Request {

@@ -22,20 +22,20 @@
 //!
 //! Without a recent loss, only `attempt` asks the signers about the order, and then decides again.
 //!
-//! "May be sent" is a [`MayBeDone`](holdfast_proto::doubt::MayBeDone). While the node is [held](crate::restore), every
+//! "May be sent" is a [`MayBeDone`](holdfast_proto::doubt::MayBeDone). While the node is [held](holdfast_requests::restore), every
 //! withdrawal gets that answer, because none of these facts can be trusted.
 
 use std::fmt::Display;
 
 use bitcoin::{OutPoint, Txid};
 use holdfast_proto::{error::Error, signer::v1::OrderState};
-use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
-
-use super::record::{Status, Withdrawal};
-use crate::{
+use holdfast_requests::{
     gateways::is_denial,
     restore::{MAY_BE_LOST, may_be_done},
 };
+use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
+
+use super::record::{Status, Withdrawal};
 
 /// A state with an error gives that error as its answer.
 pub(super) enum State {

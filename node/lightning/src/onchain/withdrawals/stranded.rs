@@ -5,9 +5,10 @@
 
 use bitcoin::OutPoint;
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_requests::{calls::key_use::record_name, clock::unix_now};
 use serde::{Deserialize, Serialize};
 
-use crate::{calls::key_use::record_name, clock::unix_now, onchain::Onchain};
+use crate::onchain::Onchain;
 
 const NAMESPACE: &str = "stranded-withdrawals";
 /// How long the doctor names a withdrawal after its last repeat.

@@ -15,6 +15,10 @@ use std::{
 use bitcoin::{OutPoint, Transaction};
 use holdfast_commit::kv::BufferedKv;
 use holdfast_proto::error::Error;
+use holdfast_requests::{
+    calls::{mempool::unavailable, pending::PendingSend},
+    restore::Restore,
+};
 use holdfast_wallet::TellUnknownPayment;
 use tokio::{
     sync::OnceCell,
@@ -22,12 +26,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{
-    calls::{mempool::unavailable, pending::PendingSend},
-    channels::fundings,
-    onchain::Onchain,
-    restore::Restore,
-};
+use crate::{channels::fundings, onchain::Onchain};
 
 /// How long a withdrawal waits for the search.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -12,6 +12,7 @@ use std::{
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_encoding::EncodedMonitor;
+use holdfast_requests::restore::Restore;
 use lightning::{
     chain::channelmonitor::Balance,
     ln::{channel_state::ChannelDetails, types::ChannelId},
@@ -19,10 +20,7 @@ use lightning::{
 };
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    ldk::{ChainMonitor, ChannelManager},
-    restore::Restore,
-};
+use crate::ldk::{ChainMonitor, ChannelManager};
 
 const NAMESPACE: &str = "closed-inbound";
 

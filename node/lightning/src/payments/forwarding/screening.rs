@@ -16,6 +16,7 @@ use bitcoin::{
 };
 use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
 use holdfast_encoding::Slots;
+use holdfast_requests::metrics::NodeMetrics;
 use holdfast_signer_client::{Cover, Forward};
 use lightning::{
     blinded_path::message::AsyncPaymentsContext,
@@ -37,10 +38,7 @@ use super::{
     slots::KnownSlots,
     switch,
 };
-use crate::{
-    metrics::NodeMetrics,
-    peers::{blocklist::is_blocked, restriction::Restriction},
-};
+use crate::peers::{blocklist::is_blocked, restriction::Restriction};
 
 /// LDK offers no HTLC that expires this soon, in blocks.
 const TOO_SOON: u32 = 3;

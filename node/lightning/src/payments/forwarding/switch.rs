@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use holdfast_commit::kv::BufferedKv;
 use holdfast_proto::{error::Error, node::v1};
-
-use crate::calls::Calls;
+use holdfast_requests::calls::Calls;
 
 /// The record exists while forwarding is off.
 const OFF: (&str, &str) = ("forwarding", "off");

@@ -8,6 +8,14 @@ use std::{str::FromStr, sync::Arc, time::Duration};
 use bitcoin::constants::ChainHash;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_requests::{
+    calls::{
+        idempotency::{Asked, Key},
+        limits, parse,
+    },
+    clock::unix_now,
+    gateways::Submission,
+};
 use lightning::{
     offers::{
         offer::{Amount, Offer},
@@ -18,23 +26,15 @@ use lightning::{
 use tokio::task::block_in_place;
 
 use super::Offers;
-use crate::{
-    calls::{
-        idempotency::{Asked, Key},
-        limits, parse,
-    },
-    clock::unix_now,
-    gateways::Submission,
-    payments::{
-        bolt12,
-        bolt12_errors::{not_begun, parse_error},
-        records::offer_message,
-        sending::{
-            begin::{Outgoing, Start},
-            budget::Budget,
-            job::Job,
-            parts::bolt12_id,
-        },
+use crate::payments::{
+    bolt12,
+    bolt12_errors::{not_begun, parse_error},
+    records::offer_message,
+    sending::{
+        begin::{Outgoing, Start},
+        budget::Budget,
+        job::Job,
+        parts::bolt12_id,
     },
 };
 

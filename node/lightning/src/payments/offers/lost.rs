@@ -8,15 +8,15 @@ use std::sync::Arc;
 use bitcoin::constants::ChainHash;
 use holdfast_model::Effect;
 use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
+use holdfast_requests::{
+    calls::{idempotency::Key, limits::MAX_DURATION, parse},
+    clock::since_epoch,
+};
 use lightning::offers::offer::{Amount, Offer};
 use tokio::task::block_in_place;
 
 use super::Offers;
-use crate::{
-    calls::{idempotency::Key, limits::MAX_DURATION, parse},
-    clock::since_epoch,
-    payments::bolt12,
-};
+use crate::payments::bolt12;
 
 const FIELD: &str = "references";
 

@@ -5,11 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::constants::ChainHash;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
-use lightning::{ln::channelmanager::PaymentId, offers::refund::Refund, sign::EntropySource};
-use tokio::task::block_in_place;
-
-use super::Offers;
-use crate::{
+use holdfast_requests::{
     calls::{
         idempotency::{Asked, Key},
         limits,
@@ -18,14 +14,18 @@ use crate::{
     },
     clock::unix_now,
     gateways::Submission,
-    payments::{
-        bolt12,
-        bolt12_errors::not_begun,
-        sending::{
-            begin::{Outgoing, Start},
-            budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
-            parts::bolt12_id,
-        },
+};
+use lightning::{ln::channelmanager::PaymentId, offers::refund::Refund, sign::EntropySource};
+use tokio::task::block_in_place;
+
+use super::Offers;
+use crate::payments::{
+    bolt12,
+    bolt12_errors::not_begun,
+    sending::{
+        begin::{Outgoing, Start},
+        budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
+        parts::bolt12_id,
     },
 };
 

@@ -6,6 +6,15 @@ use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_requests::{
+    calls::{
+        self,
+        backlog::Place,
+        idempotency::{Asked, Key},
+        limits, parse,
+    },
+    clock::since_epoch,
+};
 use lightning::{
     ln::channelmanager::MIN_FINAL_CLTV_EXPIRY_DELTA,
     sign::NodeSigner,
@@ -16,13 +25,6 @@ use zeroize::Zeroizing;
 
 use super::{Receiving, holds::MARGIN_BLOCKS};
 use crate::{
-    calls::{
-        self,
-        backlog::Place,
-        idempotency::{Asked, Key},
-        limits, parse,
-    },
-    clock::since_epoch,
     gossip::{
         hints::{parse_hop, route_hints},
         payment_router::ASKED_CLTV_DELTA,

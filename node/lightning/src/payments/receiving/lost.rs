@@ -1,4 +1,4 @@
-//! Learns from the signers' receipts which payments have arrived in commits that the database has [lost](crate::restore).
+//! Learns from the signers' receipts which payments have arrived in commits that the database has [lost](holdfast_requests::restore).
 //!
 //! Such a payment succeeds again, under a new index, so that a client that was away does not miss it.
 
@@ -6,6 +6,7 @@ use hex::FromHex;
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
+use holdfast_requests::restore::OWNER_LOST;
 use holdfast_signer_client::RemoteKeys;
 use tokio::{
     task::{block_in_place, spawn_blocking},
@@ -13,10 +14,7 @@ use tokio::{
 };
 
 use super::Receiving;
-use crate::{
-    payments::expiry::{self, Expired},
-    restore::OWNER_LOST,
-};
+use crate::payments::expiry::{self, Expired};
 
 /// The namespace of the hashes whose claim is [possible](LostClaim::Possible).
 const CLAIMS: &str = "lost-claims";

@@ -16,6 +16,11 @@ use bitcoin::Network;
 use holdfast_commit::kv::BufferedKv;
 use holdfast_model::Direction;
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::{
+    calls::{Calls, backlog::InvoiceBacklog, idempotency::Turns, outcomes::Outcomes},
+    quarantine::Quarantine,
+    restore::Restore,
+};
 use holdfast_signer_client::RemoteKeys;
 
 use self::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds};
@@ -26,12 +31,7 @@ use super::{
     offer_gate::KnownOffers,
     records::payment_message,
 };
-use crate::{
-    calls::{Calls, backlog::InvoiceBacklog, idempotency::Turns, outcomes::Outcomes},
-    ldk::{ChannelManager, Router},
-    quarantine::Quarantine,
-    restore::Restore,
-};
+use crate::ldk::{ChannelManager, Router};
 
 /// The operators' calls for invoices, and the decisions about payments that arrive.
 pub struct Receiving {

@@ -9,6 +9,10 @@ use std::{sync::Arc, time::Duration};
 use futures::future::join_all;
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, ReadError};
+use holdfast_requests::{
+    clock::unix_now,
+    quarantine::{Suspect, trail::blame},
+};
 use lightning::{
     events::{Event, PaymentPurpose},
     types::payment::{PaymentHash, PaymentPreimage},
@@ -19,11 +23,7 @@ use tokio::{
 };
 
 use super::{Receiving, arrivals::Turn, holds::Arrival};
-use crate::{
-    clock::unix_now,
-    payments::{expiry, records::inbound},
-    quarantine::{Suspect, trail::blame},
-};
+use crate::payments::{expiry, records::inbound};
 
 /// How many rows are asked for at a time.
 const AT_ONCE: usize = 64;

@@ -12,6 +12,14 @@ use holdfast_proto::{
         v1::{self, FailureReason},
     },
 };
+use holdfast_requests::{
+    calls::{
+        outcomes::{Outcomes, inbound_id},
+        parse,
+    },
+    clock::unix_now,
+    quarantine::Suspect,
+};
 use lightning::types::payment::{PaymentHash, PaymentPreimage};
 use tokio::{
     task::block_in_place,
@@ -19,15 +27,7 @@ use tokio::{
 };
 
 use super::{Receiving, holds::Verdict};
-use crate::{
-    calls::{
-        outcomes::{Outcomes, inbound_id},
-        parse,
-    },
-    clock::unix_now,
-    payments::expiry,
-    quarantine::Suspect,
-};
+use crate::payments::expiry;
 
 /// How long the call waits for LDK to report a claim that is already committed.
 const CLAIMED_WITHIN: Duration = Duration::from_secs(30);

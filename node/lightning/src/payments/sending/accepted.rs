@@ -20,6 +20,12 @@ use holdfast_proto::{
     error::Error,
     node::{Word, default_max_fee_msat, v1::FailureReason},
 };
+use holdfast_requests::{
+    calls::{backlog::Place, outcomes::Outcomes},
+    clock::{since_epoch, unix_now},
+    gateways::Gateways,
+    metrics::NodeMetrics,
+};
 use lightning::{
     ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields},
     routing::router::{Path, RouteParameters},
@@ -35,13 +41,7 @@ use super::{
     parts::Part,
     probe_results,
 };
-use crate::{
-    calls::{backlog::Place, outcomes::Outcomes},
-    clock::{since_epoch, unix_now},
-    gateways::Gateways,
-    ldk::{ChannelManager, Router},
-    metrics::NodeMetrics,
-};
+use crate::ldk::{ChannelManager, Router};
 
 const NAMESPACE: &str = "accepted-payments";
 /// Builds with schema 21 left payments here that waited for their caller to repeat them.

@@ -16,6 +16,17 @@ use holdfast_proto::{
     },
     scope::Scope,
 };
+use holdfast_requests::{
+    calls::{
+        backlog::Place,
+        idempotency::{Asked, Key},
+        key_use,
+        outcomes::{Outcomes, Watch},
+    },
+    gateways::{Subject, Submission, is_denial},
+    quarantine::{Suspect, trail::blame},
+    restore::{MAY_BE_LOST, is_guard_behind, may_be_done},
+};
 use lightning::{sign::EntropySource, types::payment::PaymentSecret};
 use tokio::sync::OwnedMutexGuard;
 
@@ -25,18 +36,7 @@ use super::{
     budget::Budget,
     job::Job,
 };
-use crate::{
-    calls::{
-        backlog::Place,
-        idempotency::{Asked, Key},
-        key_use,
-        outcomes::{Outcomes, Watch},
-    },
-    gateways::{Subject, Submission, is_denial},
-    payments::records::payment_message,
-    quarantine::{Suspect, trail::blame},
-    restore::{MAY_BE_LOST, is_guard_behind, may_be_done},
-};
+use crate::payments::records::payment_message;
 
 /// A payment that a caller asks for.
 pub struct Outgoing {

@@ -3,10 +3,9 @@
 use std::time::Duration;
 
 use holdfast_proto::{error::Error, node::default_max_fee_msat};
+use holdfast_requests::calls::limits;
 use lightning::{ln::channelmanager::Retry, routing::router::RouteParametersConfig};
 use serde::{Deserialize, Serialize};
-
-use crate::calls::limits;
 
 /// How long a payment tries other routes, unless the payer or the kind of payment says otherwise.
 pub const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(15);

@@ -3,6 +3,7 @@
 use bitcoin::{Network, secp256k1::PublicKey};
 use holdfast_orders::payee::blinded_paths;
 use holdfast_proto::error::Error;
+use holdfast_requests::calls::{limits, parse};
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA};
 use lightning::{
     blinded_path::{
@@ -16,10 +17,7 @@ use lightning::{
 };
 use lightning_invoice::Bolt11Invoice;
 
-use crate::{
-    calls::{limits, parse},
-    payments::{bolt11, routes::FINAL_CLTV_DELTA},
-};
+use crate::payments::{bolt11, routes::FINAL_CLTV_DELTA};
 
 /// For probes and quotes, which take a node id or an invoice. Sets no fee limit.
 pub fn parse(
@@ -92,7 +90,9 @@ mod tests {
     /// Has no payment secret, and requires route blinding and the feature with this bit.
     fn invoice(path: &[u8], bit: usize) -> String {
         let builder = InvoiceBuilder::new(Currency::Regtest).description("tea".into()).amount_milli_satoshis(5000);
-        let builder = builder.payment_hash(sha256::Hash::all_zeros()).duration_since_epoch(crate::clock::since_epoch());
+        let builder = builder
+            .payment_hash(sha256::Hash::all_zeros())
+            .duration_since_epoch(holdfast_requests::clock::since_epoch());
         let (mut raw, mut flags) = (builder.build_raw().unwrap(), vec![0; bit / 8 + 1]);
         (flags[3], flags[bit / 8]) = (1, 1 << (bit % 8));
         raw.data.tagged_fields.push(TaggedField::Features(Bolt11InvoiceFeatures::from_le_bytes(flags)).into());

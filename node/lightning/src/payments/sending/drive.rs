@@ -12,6 +12,11 @@ use holdfast_proto::{
     shares::NO_ROOM,
     signer::v1::{OfferPayment, Payment, approve_request::What},
 };
+use holdfast_requests::{
+    gateways::is_denial,
+    quarantine::{Suspect, trail::blamed},
+    restore::is_guard_behind,
+};
 use holdfast_routing::{Step, Time};
 use lightning::{ln::channelmanager::PaymentId, sign::EntropySource, util::ser::Writeable};
 use tokio::{
@@ -26,12 +31,7 @@ use super::{
     notes,
     probe_results::{payment_hash, secret},
 };
-use crate::{
-    gateways::is_denial,
-    payments::forwarding::forwards::YOUTH,
-    quarantine::{Suspect, trail::blamed},
-    restore::is_guard_behind,
-};
+use crate::payments::forwarding::forwards::YOUTH;
 
 pub(super) const LOOK: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
@@ -267,7 +267,7 @@ impl Sending {
             return Next::Refuse(FailureReason::InvoiceExpired, expired.into());
         }
         if entry.record.age() < OLDEST {
-            entry.record.since = crate::clock::since_epoch();
+            entry.record.since = holdfast_requests::clock::since_epoch();
         }
         entry.place = None;
         Next::Wait(LONGEST_PAUSE)

@@ -6,6 +6,7 @@ use holdfast_proto::{
     node::{count, signed, v1},
     scid,
 };
+use holdfast_requests::calls::{limits, parse};
 use holdfast_routing::{MAX_CLTV_DELTA, Wishes};
 use lightning::{
     ln::channel_state::ChannelDetails,
@@ -20,11 +21,7 @@ use super::{
     drive::Peers,
     routing::{RouteLimits, to_node},
 };
-use crate::{
-    calls::{limits, parse},
-    channels::outbound::sendable_msat,
-    gossip::hints,
-};
+use crate::{channels::outbound::sendable_msat, gossip::hints};
 
 /// A channel of a route, and the HTLC on it.
 struct Leg {

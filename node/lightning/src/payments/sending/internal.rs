@@ -6,14 +6,12 @@ use holdfast_proto::{
     error::Error,
     signer::v1::{Payment, approve_request::What},
 };
+use holdfast_requests::clock::unix_now;
 use lightning::types::payment::{PaymentHash, PaymentPreimage, PaymentSecret};
 use tokio::task::block_in_place;
 
 use super::{Sending, begin::Outgoing};
-use crate::{
-    clock::unix_now,
-    payments::{expiry, receiving::arrivals::Turn},
-};
+use crate::payments::{expiry, receiving::arrivals::Turn};
 
 /// An invoice must not expire between its receipt and the booking.
 const FOR_RECEIPT_S: u64 = 10;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_requests::clock::unix_now;
 use holdfast_routing::{Step, Time};
 use lightning::{
     ln::channelmanager::{OptionalOfferPaymentParams, PaymentId, RecipientOnionFields, RetryableSendFailure},
@@ -24,7 +25,6 @@ use super::{
     routing::RouteLimits,
 };
 use crate::{
-    clock::unix_now,
     gossip::payment_router::{Choice, Request},
     payments::bolt12_errors::not_begun,
 };

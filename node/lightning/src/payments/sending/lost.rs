@@ -1,4 +1,4 @@
-//! Learns from the signers what has become of payments whose commits the database has [lost](crate::restore).
+//! Learns from the signers what has become of payments whose commits the database has [lost](holdfast_requests::restore).
 //!
 //! Such a payment is pending in the old copy, or its [note](super::notes) has restored it. If the journal lacks that, it
 //! gets its row when a client repeats the request. In each case its record says `may_be_paid`, and the node never sends it.

@@ -27,16 +27,18 @@ mod wrapped;
 use std::sync::Arc;
 
 use bitcoin::Network;
+use holdfast_requests::{
+    calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
+    quarantine::Quarantine,
+    restore::Restore,
+};
 use holdfast_signer_client::RemoteKeys;
 
 use self::{accepted::Accepted, claims::ChainClaims, probe_results::ProbeResults};
 use super::{forwarding::forwards::Forwards, imported::ImportedHashes, offer_gate::KnownOffers, receiving::Receiving};
 use crate::{
-    calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
     ldk::{ChannelManager, Router},
     peers::dialer::Dialer,
-    quarantine::Quarantine,
-    restore::Restore,
 };
 
 /// The operators' calls that pay or probe, and the driver of accepted payments.

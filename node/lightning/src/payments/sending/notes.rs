@@ -1,5 +1,5 @@
 //! Leaves a note of each payment in the signers' journal, and restores its row and its key if the database
-//! [loses](crate::restore) them.
+//! [loses](holdfast_requests::restore) them.
 //!
 //! The note travels with the request for approval, so no HTLC leaves without one. A restored payment is an ordinary row:
 //! lookups, lists, scopes and repetitions need to know nothing about the loss. It has succeeded if the journal has its
@@ -18,6 +18,7 @@ use holdfast_proto::{
     node::{Word, v1::FailureReason},
     signer::v1::{NoteKind, OrderState, PaymentNote},
 };
+use holdfast_requests::calls::idempotency::Key;
 use lightning::{
     ln::channelmanager::PaymentId,
     offers::invoice::Bolt12Invoice,
@@ -33,7 +34,6 @@ use super::{
     job::{Job, Transfer},
     lost::is_short,
 };
-use crate::calls::idempotency::Key;
 
 /// How long the answer to an internal payment waits for its note. It must not depend on the signers.
 const PATIENCE: Duration = Duration::from_secs(2);

@@ -9,6 +9,10 @@ use bitcoin::{
 };
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::{
+    calls::{limits, parse},
+    gateways::Submission,
+};
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
     routing::router::{Payee, PaymentParameters, RouteParameters},
@@ -24,11 +28,7 @@ use super::{
     job::{Job, Transfer},
     routing::{self, RouteLimits},
 };
-use crate::{
-    calls::{limits, parse},
-    gateways::Submission,
-    payments::bolt11,
-};
+use crate::payments::bolt11;
 
 /// What an invoice asks for, whether the payer has its text or only its details.
 struct Bill {

@@ -12,6 +12,10 @@ use holdfast_proto::{
     },
     signer::v1::approve_request::What,
 };
+use holdfast_requests::{
+    calls::{limits, parse},
+    clock::unix_now,
+};
 use holdfast_routing::public_part;
 use lightning::{
     ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields, RetryableSendFailure},
@@ -26,9 +30,7 @@ use super::{
     probe_results::{ProbeResult, is_probe, payment_hash, secret},
 };
 use crate::{
-    calls::{limits, parse},
     channels::outbound::can_send,
-    clock::unix_now,
     gossip::scid,
     payments::{records, routes::FINAL_CLTV_DELTA},
 };

@@ -12,6 +12,7 @@ use holdfast_proto::{
     node::{Word, v1::FailureReason},
     signer::v1::{Payment, PaymentNote, approve_request::What},
 };
+use holdfast_requests::restore::is_guard_behind;
 use holdfast_routing::{MAX_CLTV_DELTA, part_identity};
 use lightning::{
     ln::channelmanager::PaymentId,
@@ -35,7 +36,6 @@ use crate::{
         forwarding::forwards::YOUTH,
         records::{EndedPart, outbound_part},
     },
-    restore::is_guard_behind,
 };
 
 #[derive(Clone, Serialize, Deserialize)]

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_proto::{error::Error, node::v1};
+use holdfast_requests::calls::{limits, parse};
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA};
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::RecipientOnionFields, types::ChannelId},
@@ -11,11 +12,7 @@ use lightning::{
 };
 use lightning_invoice::RouteHint;
 
-use crate::{
-    calls::{limits, parse},
-    gossip::hints,
-    payments::routes::FINAL_CLTV_DELTA,
-};
+use crate::{gossip::hints, payments::routes::FINAL_CLTV_DELTA};
 
 /// The size of an onion.
 const MOST_RECORD_BYTES: usize = 1300;

@@ -8,6 +8,16 @@ use std::{
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1, scid, scope::Scope};
+use holdfast_requests::{
+    calls::{
+        idempotency::{Asked, fingerprint},
+        limits,
+        outcomes::Outcomes,
+        parse,
+    },
+    gateways::{Subject, Submission, is_denial},
+    restore::{MAY_BE_LOST, may_be_done},
+};
 use holdfast_routing::MAX_CLTV_DELTA;
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
@@ -28,17 +38,7 @@ use super::{
     routed::{Share, parameters},
     routing::with_records,
 };
-use crate::{
-    calls::{
-        idempotency::{Asked, fingerprint},
-        limits,
-        outcomes::Outcomes,
-        parse,
-    },
-    gateways::{Subject, Submission, is_denial},
-    payments::records::{part_message, payment_message},
-    restore::{MAY_BE_LOST, may_be_done},
-};
+use crate::payments::records::{part_message, payment_message};
 
 /// The routes say what they cost, and nothing is tried again.
 const NO_BUDGET: Budget = Budget { max_fee_msat: 0, timeout: Duration::ZERO };

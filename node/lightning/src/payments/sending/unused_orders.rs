@@ -13,6 +13,7 @@ use holdfast_proto::{
     node::v1::FailureReason,
     signer::v1::{GiveUp, approve_request::What, give_up},
 };
+use holdfast_requests::{calls::idempotency::fingerprint, clock::unix_now};
 use lightning::{offers::offer::Offer, util::ser::Writeable};
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -25,7 +26,6 @@ use super::{
     accepted::{Accepted, Record, Stage},
     job::{Job, damaged},
 };
-use crate::{calls::idempotency::fingerprint, clock::unix_now};
 
 const NAMESPACE: &str = "unused-orders";
 /// An order expires within a day, and applies for another.

@@ -5,11 +5,11 @@ use std::{
     sync::{Arc, Mutex},
 };
 
+use holdfast_requests::calls::pending::PendingSend;
 use lightning::ln::types::ChannelId;
 
 use super::{common::Common, peers::PeerGroup};
 use crate::{
-    calls::pending::PendingSend,
     channels::{
         CallParts, Channels,
         acceptance::Acceptance,

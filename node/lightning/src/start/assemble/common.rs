@@ -4,15 +4,17 @@ use std::sync::Arc;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_model::Reader;
+use holdfast_requests::{
+    calls::{Calls, outcomes::Outcomes},
+    metrics::NodeMetrics,
+    quarantine::Quarantine,
+};
 use tokio::task::block_in_place;
 
 use crate::{
-    calls::{Calls, outcomes::Outcomes},
     channels::unfunded::Unfunded,
-    metrics::NodeMetrics,
     payments::forwarding::closed::ClosedChannels,
     peers::handlers::relation,
-    quarantine::Quarantine,
     start::{shared::Shared, state::Core},
 };
 

@@ -1,11 +1,9 @@
 //! States that an outsider can cause, and that would outlast a takeover.
 
 use holdfast_commit::revocations;
-use holdfast_lightning::{
-    peers::restriction::Restriction,
-    quarantine::{Crash, Suspect, trail::blame},
-};
+use holdfast_lightning::peers::restriction::Restriction;
 use holdfast_model::{Batch, KvWrite, Versions};
+use holdfast_requests::quarantine::{Crash, Suspect, trail::blame};
 
 use super::{CloseOrder, ENDS, OURS, World};
 use crate::{commits::Order, plan};

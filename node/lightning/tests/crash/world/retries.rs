@@ -3,10 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
-use holdfast_lightning::{
-    calls::idempotency::fingerprint,
-    onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal},
-};
+use holdfast_lightning::onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal};
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
@@ -20,6 +17,7 @@ use holdfast_proto::{
     },
     signer::v1::{Payment as Ordered, order::What},
 };
+use holdfast_requests::calls::idempotency::fingerprint;
 use lightning::{
     ln::msgs::BaseMessageHandler,
     types::payment::{PaymentHash, PaymentPreimage},

@@ -1,18 +1,16 @@
 //! A repeated withdrawal gets a definite answer, whatever is stored under its key.
 
 use bitcoin::{Txid, hashes::Hash};
-use holdfast_lightning::{
-    calls::{
-        idempotency::{Key, fingerprint},
-        pending::{PendingSend, SendDetails},
-    },
-    onchain::withdrawals::record::{Status, Withdrawal, failure_mark},
-};
+use holdfast_lightning::onchain::withdrawals::record::{Status, Withdrawal, failure_mark};
 use holdfast_model::KeyRow;
 use holdfast_proto::{
     doubt::{KEY_IN_USE, MayBeDone},
     error::Error,
     node::v1,
+};
+use holdfast_requests::calls::{
+    idempotency::{Key, fingerprint},
+    pending::{PendingSend, SendDetails},
 };
 
 use super::{

@@ -246,7 +246,7 @@ impl Calls {
     }
 
     /// Like [`Self::once`], but `work` must find out itself whether the key was used.
-    pub(crate) async fn holding_key<T: Send + 'static>(
+    pub async fn holding_key<T: Send + 'static>(
         &self,
         key: Option<&Key>,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
@@ -254,13 +254,13 @@ impl Calls {
         self.turns.see_through(key.map(|key| key.key.as_str()), work).await
     }
 
-    pub(crate) async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
+    pub async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
         KeyUse::read(&self.kv, &*self.reader, key).await
     }
 }
 
 /// Parses the field `order` of a request.
-pub(crate) fn signed_order(order: &[u8]) -> Result<Option<SignedOrder>, Error> {
+pub fn signed_order(order: &[u8]) -> Result<Option<SignedOrder>, Error> {
     let wrong =
         |_| Error::misuse("order", "is not a signed order: leave it out, or make one with `holdfast order sign`");
     (!order.is_empty()).then(|| SignedOrder::decode(order).map_err(wrong)).transpose()

@@ -7,27 +7,27 @@ use std::{ops::RangeInclusive, time::Duration};
 use holdfast_proto::error::Error;
 
 /// 21 million bitcoin.
-pub(crate) const MAX_SAT: u64 = 21_000_000 * 100_000_000;
+pub const MAX_SAT: u64 = 21_000_000 * 100_000_000;
 const MAX_MSAT: u64 = MAX_SAT * 1000;
-pub(crate) const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
+pub const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
 
 /// An amount in millisatoshi.
-pub(crate) fn msat(field: &str, amount_msat: i64) -> Result<u64, Error> {
+pub fn msat(field: &str, amount_msat: i64) -> Result<u64, Error> {
     bounded(field, amount_msat, MAX_MSAT, "msat")
 }
 
 /// An amount in satoshi.
-pub(crate) fn sat(field: &str, amount_sat: i64) -> Result<u64, Error> {
+pub fn sat(field: &str, amount_sat: i64) -> Result<u64, Error> {
     bounded(field, amount_sat, MAX_SAT, "sat")
 }
 
 /// An amount in millisatoshi that may be absent.
-pub(crate) fn optional_msat(field: &str, amount_msat: Option<i64>) -> Result<Option<u64>, Error> {
+pub fn optional_msat(field: &str, amount_msat: Option<i64>) -> Result<Option<u64>, Error> {
     amount_msat.map(|amount| msat(field, amount)).transpose()
 }
 
 /// An amount in millisatoshi that must not be 0.
-pub(crate) fn payable_msat(field: &str, amount_msat: i64) -> Result<u64, Error> {
+pub fn payable_msat(field: &str, amount_msat: i64) -> Result<u64, Error> {
     match msat(field, amount_msat)? {
         0 => Err(Error::misuse(field, "must not be 0")),
         amount => Ok(amount),
@@ -35,12 +35,12 @@ pub(crate) fn payable_msat(field: &str, amount_msat: i64) -> Result<u64, Error> 
 }
 
 /// As [`payable_msat`], if it is there.
-pub(crate) fn optional_payable_msat(field: &str, amount_msat: Option<i64>) -> Result<Option<u64>, Error> {
+pub fn optional_payable_msat(field: &str, amount_msat: Option<i64>) -> Result<Option<u64>, Error> {
     amount_msat.map(|amount| payable_msat(field, amount)).transpose()
 }
 
 /// A count, a height or a number of blocks.
-pub(crate) fn within(field: &str, value: i32, allowed: RangeInclusive<u32>) -> Result<u32, Error> {
+pub fn within(field: &str, value: i32, allowed: RangeInclusive<u32>) -> Result<u32, Error> {
     match u32::try_from(value) {
         Ok(value) if allowed.contains(&value) => Ok(value),
         _ => {
@@ -51,12 +51,12 @@ pub(crate) fn within(field: &str, value: i32, allowed: RangeInclusive<u32>) -> R
 }
 
 /// A block's height.
-pub(crate) fn height(field: &str, height: i32) -> Result<u32, Error> {
+pub fn height(field: &str, height: i32) -> Result<u32, Error> {
     within(field, height, 0..=i32::MAX as u32)
 }
 
 /// A duration of at most 100 years, which may be absent.
-pub(crate) fn duration(field: &str, duration: Option<prost_types::Duration>) -> Result<Option<Duration>, Error> {
+pub fn duration(field: &str, duration: Option<prost_types::Duration>) -> Result<Option<Duration>, Error> {
     let Some(given) = duration else { return Ok(None) };
     // Checked first, because the conversion panics on the lowest number.
     if given.seconds < 0 || given.nanos < 0 {

@@ -43,12 +43,12 @@ const CURSORS: &str = "webhook-cursors";
 pub struct Gateways {
     calls: Arc<Calls>,
     kv: Arc<BufferedKv>,
-    pub(crate) restore: Arc<Restore>,
+    pub restore: Arc<Restore>,
     term: u64,
     began: Instant,
     denials: Denials,
     /// Says that a revoked token may have orders left at the signers.
-    pub(crate) revoked: Notify,
+    pub revoked: Notify,
     withdrawal_keys: Turns,
     /// By [`Spending`].
     fences: [Fence; 2],

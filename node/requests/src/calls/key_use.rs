@@ -20,12 +20,12 @@ use super::{
 
 /// The namespace of the withdrawals that have waited for approval. A trigger in the database turns each new state into an
 /// event.
-pub(crate) const WITHDRAWALS: &str = "withdrawals";
+pub const WITHDRAWALS: &str = "withdrawals";
 /// The namespace of the withdrawals whose key the database has lost, and whose transaction a repeated request has found.
-pub(crate) const FOUND_WITHDRAWALS: &str = "found-withdrawals";
+pub const FOUND_WITHDRAWALS: &str = "found-withdrawals";
 
 /// The furthest that a request has come under a key.
-pub(crate) enum KeyUse {
+pub enum KeyUse {
     Free,
     /// A withdrawal has waited for approval.
     Waited,
@@ -51,7 +51,7 @@ impl KeyUse {
     ///
     /// It may be the same payment in another form, such as a batch in another order. It may also be for another payee, so
     /// the caller never gets the earlier success.
-    pub(crate) async fn conflict(&self, reader: &dyn Reader, key: &str) -> Result<Error, Error> {
+    pub async fn conflict(&self, reader: &dyn Reader, key: &str) -> Result<Error, Error> {
         let earlier = match self {
             Self::Free => return Ok(Error::unavailable("the use of this key has just changed: repeat the call")),
             Self::Waited => "a withdrawal that has waited for approval".to_owned(),
@@ -72,7 +72,7 @@ impl KeyUse {
 }
 
 /// What a committed key stands for.
-pub(crate) enum KeyResult {
+pub enum KeyResult {
     /// The attempt to pay over Lightning that began under the key.
     Payment(Box<PaymentRow>),
     /// The first version of a transaction from the wallet.
@@ -86,7 +86,7 @@ pub(crate) enum KeyResult {
 
 impl KeyResult {
     /// The row does not say which call has written it, so this goes by what its id names.
-    pub(crate) async fn read(reader: &dyn Reader, key: &str, row: &KeyRow) -> Result<Self, Error> {
+    pub async fn read(reader: &dyn Reader, key: &str, row: &KeyRow) -> Result<Self, Error> {
         let id = row.payment_id;
         // The index of an address, and the user id of a channel, are padded with zeros.
         let is_padded = |from: usize| id[from..].iter().all(|byte| *byte == 0);
@@ -130,7 +130,7 @@ pub async fn must_not_be_withdrawal(reader: &dyn Reader, key: &str) -> Result<()
 }
 
 /// Fails if a Lightning payment has this key. Call it before you answer that no withdrawal has it.
-pub(crate) async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), Error> {
+pub async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), Error> {
     match reader.attempt(&Scope::as_kind(key, OwnedKind::Spend)).await? {
         Some(_) => Err(in_use(
             "this idempotency key belongs to a Lightning payment: look it up with GetPayment, or \
@@ -141,16 +141,16 @@ pub(crate) async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Resul
 }
 
 /// The error for a request whose key belongs to another, under which nothing is paid.
-pub(crate) fn taken() -> Error {
+pub fn taken() -> Error {
     Error::misuse("idempotency_key", "was used for another request")
 }
 
 /// The error for a call whose key belongs to another request, which may have paid.
-pub(crate) fn in_use(why: impl Into<String>) -> Error {
+pub fn in_use(why: impl Into<String>) -> Error {
     MayBeDone::new(KEY_IN_USE, why).into()
 }
 
 /// The name under which the records of this key are stored.
-pub(crate) fn record_name(key: &str) -> String {
+pub fn record_name(key: &str) -> String {
     hex::encode(fingerprint(&[key.as_bytes()]))
 }
