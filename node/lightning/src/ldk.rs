@@ -7,13 +7,12 @@ use holdfast_commit::{
     broadcaster::BufferedBroadcaster, close_watch::CloseWatch, kv::BufferedKv, persister::BufferedPersister,
     policy_signatures::PolicySigner,
 };
+use holdfast_gossip::{Logger, MessageRouter, Router};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use holdfast_wallet::Wallet;
-use lightning::{chain::Filter, routing::gossip, util::sweep::OutputSweeperSync};
+use lightning::{chain::Filter, util::sweep::OutputSweeperSync};
 
-use super::{logger::TracingLogger, sweeps::Sweeps};
-
-pub type Logger = Arc<TracingLogger>;
+use super::sweeps::Sweeps;
 
 /// Never set: the node reads whole blocks, so LDK need not register what to look for.
 pub type NoFilter = Arc<dyn Filter + Send + Sync>;
@@ -39,10 +38,6 @@ pub type ChannelManager = lightning::ln::channelmanager::ChannelManager<
     Arc<MessageRouter>,
     Logger,
 >;
-
-pub type Graph = gossip::NetworkGraph<Logger>;
-pub type Router = crate::gossip::payment_router::PaymentRouter;
-pub type MessageRouter = crate::gossip::message_router::ReachableRouter;
 
 pub type Sweeper = OutputSweeperSync<
     Arc<BufferedBroadcaster>,

@@ -17,10 +17,8 @@
 //! - [`commit`]: makes state durable before anything that depends on it leaves the replica.
 
 pub mod channels;
-pub mod gossip;
 pub mod ldk;
 pub mod ledger;
-pub mod logger;
 pub mod onchain;
 pub mod payments;
 pub mod peers;
@@ -30,7 +28,6 @@ pub mod settled;
 pub mod start;
 pub mod sweeps;
 
-pub use gossip::announcement::Announcement;
 pub use run::LightningNode;
 pub use start::{
     Sources, StartError, Warm,

@@ -5,7 +5,8 @@ use std::{
     sync::{Arc, PoisonError, atomic::Ordering},
 };
 
-use holdfast_lightning::{Announcement, Assembled, LightningNode, NodeParts, Phases, Sources, Warm};
+use holdfast_gossip::announcement::Announcement;
+use holdfast_lightning::{Assembled, LightningNode, NodeParts, Phases, Sources, Warm};
 use holdfast_model::Loaded;
 use holdfast_net::Outbound;
 use holdfast_proto::error::Error;

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex};
 
 use holdfast_chain::FeeEstimates;
 use holdfast_commit::queue::{CommitLock, CommitQueue};
+use holdfast_gossip::Router;
 use holdfast_model::Effect;
 use holdfast_requests::{metrics::NodeMetrics, restore::Restore};
 use holdfast_signer_client::RemoteKeys;
@@ -27,7 +28,7 @@ use super::{
     unfunded::Unfunded,
 };
 use crate::{
-    ldk::{ChainMonitor, ChannelManager, Router, Sweeper},
+    ldk::{ChainMonitor, ChannelManager, Sweeper},
     peers::dialer::Dialer,
 };
 

@@ -1,8 +1,7 @@
 //! How much a peer can really send over a channel. LDK's inbound capacity ignores the commitment's fee.
 
+use holdfast_gossip::first_hop::commitment_fee::{htlc_count, least_kept_msat};
 use lightning::ln::channel_state::ChannelDetails;
-
-use super::commitment_fee::{htlc_count, least_kept_msat};
 
 pub fn receivable_msat(channel: &ChannelDetails) -> u64 {
     let in_flight_msat: u64 = channel.pending_inbound_htlcs.iter().map(|htlc| htlc.amount_msat).sum();

@@ -1,5 +1,6 @@
 //! Converts channels into the API's messages.
 
+use holdfast_gossip::scid;
 use holdfast_model::ChannelRow;
 use holdfast_proto::{
     error::Error,
@@ -11,7 +12,7 @@ use lightning::{
     types::payment::PaymentHash,
 };
 
-use crate::{gossip::scid, peers::restriction::Restriction};
+use crate::peers::restriction::Restriction;
 
 /// `closes_again` is set if the channel was closing at the last takeover. LDK shows it as open until its peer is back.
 /// `lost` is set if it closes because the signer has lost its record.

@@ -7,26 +7,21 @@ pub mod acceptance;
 mod admission;
 pub mod backup;
 mod close;
-pub mod close_limits;
 pub mod cold;
-mod commitment_fee;
 pub mod events;
 pub mod fee_bumper;
-mod fee_exposure;
 pub mod fundings;
 pub mod history;
 pub mod inbound;
 mod message;
 mod open;
 pub mod open_limiter;
-pub mod outbound;
 pub mod places;
 mod policy;
 pub mod prices;
 pub mod recovery;
 pub mod reserve;
 pub mod screeners;
-pub mod small_payments;
 pub mod spends;
 pub mod unfunded;
 mod uptime;
@@ -37,6 +32,7 @@ use std::{collections::BTreeSet, sync::Arc};
 use bitcoin::Network;
 use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
 use holdfast_commit::kv::BufferedKv;
+use holdfast_gossip::Router;
 use holdfast_model::{ChannelRow, Page};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
@@ -59,7 +55,7 @@ use self::{
     unfunded::Unfunded,
 };
 use super::{
-    ldk::{ChainMonitor, ChannelManager, Router},
+    ldk::{ChainMonitor, ChannelManager},
     peers::{dialer::Dialer, gate::dust, restriction::Restriction},
 };
 

@@ -3,6 +3,7 @@
 //! The signers give a peer's channel its place only with the first HTLC, when it is too late to decline the channel. So the
 //! node keeps a place for each channel that it has accepted.
 
+use holdfast_gossip::first_hop::close_limits::CloseLimits;
 use holdfast_proto::{
     Message,
     closing::{Prices, places},
@@ -11,7 +12,6 @@ use holdfast_proto::{
 use holdfast_signer_client::v1::{Limit, Loss, SignedOrder};
 use lightning::ln::channel_state::ChannelDetails;
 
-use super::close_limits::CloseLimits;
 use crate::ldk::ChannelManager;
 
 /// Returns how many places no channel has or will need, or `None` if the signers have no such limit.

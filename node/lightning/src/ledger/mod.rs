@@ -29,6 +29,7 @@ use holdfast_commit::{
     queue::{CommitLock, CommitQueue},
     stored,
 };
+use holdfast_gossip::scid;
 use holdfast_model::{Account, Effect, EntryKind, LedgerEntry, LedgerRow, Reader};
 use holdfast_proto::node::{count, signed, timestamp, v1};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
@@ -51,7 +52,6 @@ use crate::{
         spends::{ChannelSpends, outpoints},
         unfunded::Unfunded,
     },
-    gossip::scid,
     ldk::{ChainMonitor, ChannelManager, Sweeper},
 };
 

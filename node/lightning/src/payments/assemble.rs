@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 use bitcoin::Network;
 use holdfast_chain::Bitcoind;
 use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
+use holdfast_gossip::{MessageRouter, Router};
 use holdfast_model::Records;
 use holdfast_requests::{
     calls::{Calls, outcomes::Outcomes},
@@ -33,10 +34,7 @@ use super::{
         probe_results::ProbeResults,
     },
 };
-use crate::{
-    ldk::{ChannelManager, MessageRouter, Router},
-    peers::dialer::Dialer,
-};
+use crate::{ldk::ChannelManager, peers::dialer::Dialer};
 
 pub struct PaymentParts {
     pub network: Network,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use holdfast_commit::queue::{CommitLock, CommitQueue};
+use holdfast_gossip::{Router, payment_router::is_filler};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -39,10 +40,7 @@ use super::{
         probe_results::{ProbeResults, is_probe},
     },
 };
-use crate::{
-    gossip::payment_router::is_filler,
-    ldk::{ChannelManager, Router},
-};
+use crate::ldk::ChannelManager;
 
 /// Handles LDK's events about payments.
 pub struct PaymentEvents {

@@ -9,6 +9,7 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_gossip::MessageRouter;
 use holdfast_model::KvKey;
 use lightning::{
     offers::{invoice_error::InvoiceError, offer::OfferId},
@@ -18,7 +19,7 @@ use lightning::{
     },
 };
 
-use crate::ldk::{ChannelManager, MessageRouter};
+use crate::ldk::ChannelManager;
 
 const NAMESPACE: &str = "disabled-offers";
 const FEE_LIMITS: &str = "fee-limits";

@@ -3,6 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
+use holdfast_gossip::scid;
 use holdfast_model::{
     Direction, ForwardFilter, ForwardRow, ForwardTotals, OfferRow, PartHop, PartRow, PaymentChange, PaymentKind,
     PaymentPart, PaymentRow, PaymentStatus, Reader,
@@ -29,7 +30,7 @@ use lightning::{
 use lightning_invoice::SignedRawBolt11Invoice;
 
 use super::expiry;
-use crate::{gossip::scid, payments::routes::obstacle_message};
+use crate::payments::routes::obstacle_message;
 
 /// Describes a sent payment that [lost commits](holdfast_requests::restore) may have paid, although it has no row or a failed one.
 pub fn undecided_message(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment {

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use holdfast_gossip::{Router, scid};
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -10,10 +11,7 @@ use holdfast_requests::calls::limits;
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA, Obstacle};
 use lightning::routing::router::{Path, Payee, Route, RouteParameters};
 
-use crate::{
-    gossip::scid,
-    ldk::{ChannelManager, Router},
-};
+use crate::ldk::ChannelManager;
 
 /// BOLT 11's default `min_final_cltv_expiry_delta` is 18. The rest is room for blocks that are found while the payment
 /// travels.

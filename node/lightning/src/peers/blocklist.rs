@@ -8,10 +8,11 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_gossip::Router;
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::calls::{Calls, parse};
 
-use crate::ldk::{ChannelManager, Router};
+use crate::ldk::ChannelManager;
 
 /// By node id. Each record is the change that has blocked the node.
 const BLOCKED: &str = "blocked-nodes";

@@ -10,14 +10,13 @@ use std::{
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_gossip::{Graph, graph};
 use holdfast_hub::{DialReason, Hub};
 use holdfast_model::PeerRow;
 use holdfast_proto::{error::Error, node::PEER_UNREACHABLE};
 use holdfast_requests::quarantine::{Quarantine, Suspect};
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
-
-use crate::{gossip::graph, ldk::Graph};
 
 /// The address at which we last reached each peer. Every leader dials it first, so that an address that hangs, such as an
 /// onion address while Tor is stuck, delays only one connection.
@@ -426,13 +425,13 @@ fn chance() -> f64 {
 #[cfg(test)]
 mod tests {
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
+    use holdfast_gossip::logger::TracingLogger;
     use holdfast_hub::Relation;
     use holdfast_requests::metrics::NodeMetrics;
     use holdfast_rig::{Rig, listen, soon, until};
     use holdfast_wire::{bolt8::Keypair, testing::Peer};
 
     use super::*;
-    use crate::logger::TracingLogger;
 
     fn node(number: u16) -> PublicKey {
         let mut bytes = [1; 32];

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
+use holdfast_gossip::{Logger, MessageRouter, Router, intake::Intake};
 use holdfast_hub::{ChannelMessage, Graph, Node, Relation};
 use holdfast_requests::quarantine::{Quarantine, Suspect, trail::blame};
 use holdfast_signer_client::RemoteKeys;
@@ -20,10 +21,7 @@ use lightning::{
 use super::{
     gate::MessageGate, next_node::NextNode, onion_limiter::OnionLimiter, short_ids::ShortIds, storage::PeerStorage,
 };
-use crate::{
-    gossip::intake::Intake,
-    ldk::{ChannelManager, Logger, MessageRouter, Router},
-};
+use crate::ldk::ChannelManager;
 
 pub type OnionMessenger = lightning::onion_message::messenger::OnionMessenger<
     Arc<RemoteKeys>,

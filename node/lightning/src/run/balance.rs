@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 
 use bitcoin::Amount;
+use holdfast_gossip::first_hop::outbound::sendable_msat;
 use holdfast_proto::node::{count, signed, v1};
 use lightning::{
     chain::{channelmonitor::Balance, transaction::OutPoint},
@@ -13,7 +14,7 @@ use lightning::{
 use tokio::task::block_in_place;
 
 use super::LightningNode;
-use crate::channels::{inbound::receivable_msat, outbound::sendable_msat};
+use crate::channels::inbound::receivable_msat;
 
 impl LightningNode {
     /// Reads between two state changes, so that money that a block moves from one place to another is counted once.

@@ -7,6 +7,9 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{FutureExt, future::BoxFuture};
 use holdfast_chain::Bitcoind;
+use holdfast_gossip::{
+    Router, announcement::Announcer, cache::Saver, closed, intake::Intake, logger::TracingLogger, rapid_sync,
+};
 use holdfast_hub::PeerInfo;
 use holdfast_net::{Outbound, fetch::Source};
 use holdfast_requests::clock::unix_now;
@@ -33,9 +36,6 @@ use super::{
 };
 use crate::{
     channels::{backup::returned::ReturnedBackups, reserve::ReserveState},
-    gossip::{announcement::Announcer, cache::Saver, closed, intake::Intake, rapid_sync},
-    ldk::Router,
-    logger::TracingLogger,
     peers::{gate::policies::Policies, handlers::OnionMessenger},
 };
 

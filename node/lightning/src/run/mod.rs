@@ -22,6 +22,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_gossip::{announcement::Announcement, intake::Intake};
 use holdfast_hub::Hub;
 use holdfast_model::KvKey;
 use holdfast_proto::{
@@ -39,7 +40,6 @@ use tokio::task::block_in_place;
 
 use super::{
     channels::{Channels, recovery::keeper::Recoveries},
-    gossip::{announcement::Announcement, intake::Intake},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
     onchain::Onchain,

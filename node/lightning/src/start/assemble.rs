@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use holdfast_chain::Outbox;
 use holdfast_commit::committer::{Committer, LdkMachine};
+use holdfast_gossip::announcement::{Announcement, Announcer};
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
 use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics};
@@ -30,7 +31,6 @@ use crate::{
     channels::{
         Channels, acceptance::Acceptance, history::History, recovery::keeper::Recoveries, reserve::ReservePolicy,
     },
-    gossip::announcement::{Announcement, Announcer},
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
     onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced},

@@ -14,6 +14,7 @@ use std::ops::Deref;
 use bitcoin::BlockHash;
 use holdfast_commit::{committer::MonitorAcks, persister::BufferedPersister, queue::CommitQueue};
 use holdfast_encoding::EncodedManager;
+use holdfast_gossip::logger::take_last_error;
 use lightning::{
     chain::{
         self,
@@ -33,7 +34,6 @@ use lightning_block_sync::BlockSource;
 use tokio::task::block_in_place;
 
 use super::{monitors::ReadMonitor, reconfirm::ConfirmedFundings, reopen::reopen_closing};
-use crate::logger::take_last_error;
 
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {

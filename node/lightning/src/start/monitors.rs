@@ -14,6 +14,7 @@ use std::{
 use bitcoin::{BlockHash, Transaction};
 use holdfast_commit::{checkpoints, persister::Stored};
 use holdfast_encoding::{EncodedMonitor, update};
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_model::{Loaded, LoadedMonitor, MonitorKey};
 use lightning::{
     chain::{
@@ -28,7 +29,7 @@ use lightning::{
 };
 
 use super::load::LoadError;
-use crate::{channels::backup::KeysIdRecorder, logger::TracingLogger};
+use crate::channels::backup::KeysIdRecorder;
 
 /// A monitor as of its last commit.
 pub struct ReadMonitor<S: EcdsaChannelSigner> {

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use bitcoin::Network;
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv, queue::CommitQueue};
+use holdfast_gossip::Logger;
 use holdfast_signer_client::{RemoteKeys, Steps};
 
-use crate::{ldk::Logger, run::catch_up::KnownHeight};
+use crate::run::catch_up::KnownHeight;
 
 pub struct Shared {
     pub network: Network,

@@ -15,6 +15,7 @@ use holdfast_commit::{
     queue::CommitQueue,
 };
 use holdfast_encoding::EncodedManager;
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_model::{Caches, Loaded, Reader};
 use holdfast_proto::absence;
 use holdfast_requests::{
@@ -51,7 +52,6 @@ use crate::{
     },
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
-    logger::TracingLogger,
     onchain::labels::skip_lost_addresses,
     payments::forwarding::forwards::Forwards,
     run::{listen::peer_of_unspent, signer_first::SignerFirst},

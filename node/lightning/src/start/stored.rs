@@ -2,6 +2,11 @@
 
 use std::{collections::HashMap, sync::Arc};
 
+use holdfast_gossip::{
+    Graph, MessageRouter, Router,
+    cache::{GossipCache, Saver},
+    payment_router::PaymentRouter,
+};
 use holdfast_model::{Caches, Deposit, KvKey, RoutingPolicy};
 use holdfast_requests::restore::Restore;
 use holdfast_wallet::{SigningWallet, Wallet, WarmWallet};
@@ -10,11 +15,7 @@ use lightning::{chain::BestBlock, util::ser::ReadableArgs};
 use super::{error::StartError, shared::Shared};
 use crate::{
     channels::spends::ChannelSpends,
-    gossip::{
-        cache::{GossipCache, Saver},
-        payment_router::PaymentRouter,
-    },
-    ldk::{Graph, MessageRouter, NoFilter, Router, Sweeper},
+    ldk::{NoFilter, Sweeper},
     onchain::{labels, withdrawals::unknown},
     payments::{offer_gate::KnownOffers, receiving::holds::Holds},
     sweeps::Sweeps,

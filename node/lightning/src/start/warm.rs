@@ -9,15 +9,13 @@ use std::{
 };
 
 use bitcoin::Network;
+use holdfast_gossip::cache::GossipCache;
 use holdfast_model::{Caches, KvKey, Loaded, Shelf, Versions};
 use holdfast_signer_client::{PendingKeys, RemoteChannelSigner};
 use holdfast_wallet::{WalletError, WarmWallet};
 
 use super::{monitors::WarmMonitors, stored::Records};
-use crate::{
-    gossip::cache::GossipCache,
-    ledger::{self, WarmJournal},
-};
+use crate::ledger::{self, WarmJournal};
 
 /// It has no term, so it can neither sign, nor send, nor write.
 #[derive(Default)]

@@ -6,7 +6,7 @@ use std::{
     sync::{Arc, Mutex},
 };
 
-use holdfast_lightning::logger::TracingLogger;
+use holdfast_gossip::logger::TracingLogger;
 use lightning::util::logger::{Level, Logger, Record};
 use tracing::{Event, Metadata, Subscriber, field::Field, span};
 

@@ -13,9 +13,10 @@ use holdfast_commit::{
     persister::Schedule,
     queue::{CommitLock, CommitQueue},
 };
+use holdfast_gossip::announcement::Announcement;
 use holdfast_hub::{Incoming, Node};
 use holdfast_lightning::{
-    Announcement, Assembled, LightningNode, NodeParts, Phases, Sources,
+    Assembled, LightningNode, NodeParts, Phases, Sources,
     channels::{acceptance::Acceptance, reserve::ReservePolicy},
     ldk::{ChainMonitor, ChannelManager},
     run::{chain::Chain, events::Events},

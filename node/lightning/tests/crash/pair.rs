@@ -15,15 +15,13 @@ use holdfast_commit::{
     committer::{Committer, LdkMachine},
     queue::CommitQueue,
 };
+use holdfast_gossip::logger;
 use holdfast_hub::{ChannelMessage, Incoming};
-use holdfast_lightning::{
-    logger,
-    peers::gate::{
-        MessageGate,
-        close_fees::CloseFees,
-        dust::{DustLimits, USUAL_LIMIT},
-        hooks::GateHooks,
-    },
+use holdfast_lightning::peers::gate::{
+    MessageGate,
+    close_fees::CloseFees,
+    dust::{DustLimits, USUAL_LIMIT},
+    hooks::GateHooks,
 };
 use lightning::{
     chain::chaininterface::{ConfirmationTarget, FeeEstimator},

@@ -4,9 +4,9 @@ use std::sync::Mutex;
 
 use bitcoin::{Network, Transaction};
 use holdfast_chain::{Bitcoind, BlockCache, FeeEstimates, HeaderCache};
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_lightning::{
     Warm,
-    logger::TracingLogger,
     start::monitors::{ReadMonitor, WarmMonitors},
 };
 use holdfast_model::{Loaded, Versions};

@@ -7,7 +7,7 @@ use std::{
 
 use bitcoin::Txid;
 use holdfast_encoding::{EncodedManager, EncodedMonitor, update};
-use holdfast_lightning::gossip::scid;
+use holdfast_gossip::scid;
 use holdfast_model::{
     Account, Batch, Direction, Effect, Folded, KeyRow, KvKey, KvWrite, Loaded, LoadedMonitor, MonitorKey,
     MonitorVersion, MonitorWrite, PaymentPart, PaymentStatus, Shelf, Snapshot, Versions,

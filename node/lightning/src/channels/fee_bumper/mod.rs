@@ -31,6 +31,7 @@ use bitcoin::{Amount, OutPoint, Transaction, Txid};
 use holdfast_chain::FeeEstimates;
 use holdfast_commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitLock};
 use holdfast_encoding::EncodedMonitor;
+use holdfast_gossip::Logger;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::{Bid, ClaimCoin, SigningWallet, Wallet};
 use lightning::{
@@ -54,7 +55,7 @@ use self::{
     stakes::Closing,
 };
 use super::{spends::ChannelSpends, unfunded::Unfunded};
-use crate::ldk::{ChainMonitor, Logger};
+use crate::ldk::ChainMonitor;
 
 pub struct FeeBumper {
     pub broadcaster: Arc<BufferedBroadcaster>,

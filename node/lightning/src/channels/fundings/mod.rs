@@ -22,6 +22,7 @@ use holdfast_commit::{
     kv::BufferedKv,
     queue::{CommitLock, CommitQueue},
 };
+use holdfast_gossip::first_hop::{close_limits::CloseLimits, commitment_fee::has_anchors};
 use holdfast_model::Effect;
 use holdfast_proto::error::Error;
 use holdfast_requests::calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes};
@@ -35,7 +36,7 @@ use lightning::{
 
 use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
-use super::{close_limits::CloseLimits, commitment_fee::has_anchors, unfunded::Unfunded, user_id};
+use super::{unfunded::Unfunded, user_id};
 use crate::ldk::{ChainMonitor, ChannelManager};
 
 const NAMESPACE: &str = "fundings";

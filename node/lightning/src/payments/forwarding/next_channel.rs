@@ -1,4 +1,4 @@
-//! Keeps forwards within what their outgoing channel [can send](crate::channels::outbound).
+//! Keeps forwards within what their outgoing channel [can send](holdfast_gossip::first_hop::outbound).
 //!
 //! Whichever channel the onion names, LDK takes the one with the next peer that has the least to spare by LDK's own limit.
 //! Nothing can steer that choice. So this module predicts it, and a forward fails if that channel must keep the money.
@@ -7,13 +7,13 @@ use std::collections::HashMap;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::Slots;
-use lightning::ln::channel_state::ChannelDetails;
-
-use super::share::Next;
-use crate::channels::{
+use holdfast_gossip::first_hop::{
     close_limits::CloseLimits,
     outbound::{add_htlc, sendable_msat},
 };
+use lightning::ln::channel_state::ChannelDetails;
+
+use super::share::Next;
 
 /// The channels as they will be once the forwards that we have let through have left.
 pub(super) struct NextChannels<'a> {

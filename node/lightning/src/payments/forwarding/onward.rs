@@ -10,6 +10,7 @@ use std::{
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1};
 use holdfast_encoding::EncodedManager;
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     chain::transaction::OutPoint,
@@ -22,8 +23,6 @@ use lightning::{
     },
     util::ser::Writeable,
 };
-
-use crate::logger::TracingLogger;
 
 /// The signers count a channel as confirmed from this depth on.
 const SIGNERS_DEPTH: u32 = 3;

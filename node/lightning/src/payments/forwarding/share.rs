@@ -2,12 +2,13 @@
 //!
 //! A forward costs its sender nothing until it settles, and the next node decides when that is. So forwards together get
 //! only a share of the HTLC slots and of the liquidity, both in the channel that they come through and towards the next peer.
-//! Small forwards get the same share of the slots for [small payments](crate::channels::small_payments).
+//! Small forwards get the same share of the slots for [small payments](holdfast_gossip::first_hop::small_payments).
 
 use std::collections::{HashMap, HashSet};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::Slots;
+use holdfast_gossip::first_hop::small_payments::{is_small, small_slots};
 use lightning::{
     ln::{
         channel_state::{ChannelDetails, InboundHTLCStateDetails},
@@ -15,8 +16,6 @@ use lightning::{
     },
     types::payment::PaymentHash,
 };
-
-use crate::channels::small_payments::{is_small, small_slots};
 
 /// An incoming HTLC: its channel, and its id there.
 pub type HtlcId = (ChannelId, u64);
@@ -220,6 +219,7 @@ fn small_outgoing(channel: &ChannelDetails, slots: Slots, ours: &HashSet<Payment
 #[cfg(test)]
 mod tests {
     use bitcoin::secp256k1::{Secp256k1, SecretKey};
+    use holdfast_gossip::first_hop::{outbound::hindrance, small_payments::SmallPayments};
     use holdfast_routing::Obstacle;
     use lightning::{
         ln::channel_state::{ChannelCounterparty, InboundHTLCDetails, OutboundHTLCDetails},
@@ -228,7 +228,6 @@ mod tests {
     };
 
     use super::*;
-    use crate::channels::{outbound::hindrance, small_payments::SmallPayments};
 
     const MSAT: u64 = 10_000_000;
     /// The peer through which our own payments leave.

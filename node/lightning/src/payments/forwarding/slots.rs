@@ -6,12 +6,11 @@ use std::{
 };
 
 use holdfast_encoding::{EncodedManager, Slots};
+use holdfast_gossip::first_hop::close_limits::CloseLimits;
 use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, types::ChannelId},
     util::ser::Writeable,
 };
-
-use crate::channels::close_limits::CloseLimits;
 
 /// LDK shows the limits only in its encoding. They never change, so that is read once after each new channel.
 #[derive(Default)]

@@ -12,12 +12,13 @@ mod refunds;
 use std::sync::Arc;
 
 use bitcoin::Network;
+use holdfast_gossip::MessageRouter;
 use holdfast_requests::calls::{Calls, outcomes::Outcomes};
 use holdfast_signer_client::RemoteKeys;
 
 pub use self::calls::no_offer;
 use super::{offer_gate::KnownOffers, receiving::Receiving, sending::Sending};
-use crate::ldk::{ChannelManager, MessageRouter};
+use crate::ldk::ChannelManager;
 
 /// The operators' calls for offers and refunds.
 pub struct Offers {

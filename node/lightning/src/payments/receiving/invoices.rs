@@ -4,6 +4,10 @@ use std::{sync::Arc, time::Duration};
 
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
 use holdfast_commit::queue::CommitLock;
+use holdfast_gossip::{
+    hints::{parse_hop, route_hints},
+    payment_router::ASKED_CLTV_DELTA,
+};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::{
@@ -24,13 +28,7 @@ use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
 use zeroize::Zeroizing;
 
 use super::{Receiving, holds::MARGIN_BLOCKS};
-use crate::{
-    gossip::{
-        hints::{parse_hop, route_hints},
-        payment_router::ASKED_CLTV_DELTA,
-    },
-    payments::{bolt11::Draft, expiry::Expired, records::invoice_message},
-};
+use crate::payments::{bolt11::Draft, expiry::Expired, records::invoice_message};
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
 /// A day. Most of it is time to settle.

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bitcoin::Network;
 use holdfast_commit::kv::BufferedKv;
+use holdfast_gossip::Router;
 use holdfast_model::Direction;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
@@ -31,7 +32,7 @@ use super::{
     offer_gate::KnownOffers,
     records::payment_message,
 };
-use crate::ldk::{ChannelManager, Router};
+use crate::ldk::ChannelManager;
 
 /// The operators' calls for invoices, and the decisions about payments that arrive.
 pub struct Receiving {

@@ -15,6 +15,7 @@ use holdfast_commit::{
     queue::{CommitLock, CommitQueue},
     stored,
 };
+use holdfast_gossip::Router;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -41,7 +42,7 @@ use super::{
     parts::Part,
     probe_results,
 };
-use crate::ldk::{ChannelManager, Router};
+use crate::ldk::ChannelManager;
 
 const NAMESPACE: &str = "accepted-payments";
 /// Builds with schema 21 left payments here that waited for their caller to repeat them.

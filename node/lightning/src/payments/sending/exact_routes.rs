@@ -1,6 +1,7 @@
 //! Plans routes for payers who send along them themselves.
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_gossip::{first_hop::outbound::sendable_msat, hints};
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -21,7 +22,6 @@ use super::{
     drive::Peers,
     routing::{RouteLimits, to_node},
 };
-use crate::{channels::outbound::sendable_msat, gossip::hints};
 
 /// A channel of a route, and the HTLC on it.
 struct Leg {

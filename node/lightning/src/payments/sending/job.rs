@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use holdfast_commit::queue::CommitLock;
+use holdfast_gossip::payment_router::{Choice, Request};
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::clock::unix_now;
 use holdfast_routing::{Step, Time};
@@ -24,10 +25,7 @@ use super::{
     routed::Share,
     routing::RouteLimits,
 };
-use crate::{
-    gossip::payment_router::{Choice, Request},
-    payments::bolt12_errors::not_begun,
-};
+use crate::payments::bolt12_errors::not_begun;
 
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -27,6 +27,7 @@ mod wrapped;
 use std::sync::Arc;
 
 use bitcoin::Network;
+use holdfast_gossip::Router;
 use holdfast_requests::{
     calls::{Calls, backlog::Backlog, idempotency::Turns, outcomes::Outcomes},
     quarantine::Quarantine,
@@ -36,10 +37,7 @@ use holdfast_signer_client::RemoteKeys;
 
 use self::{accepted::Accepted, claims::ChainClaims, probe_results::ProbeResults};
 use super::{forwarding::forwards::Forwards, imported::ImportedHashes, offer_gate::KnownOffers, receiving::Receiving};
-use crate::{
-    ldk::{ChannelManager, Router},
-    peers::dialer::Dialer,
-};
+use crate::{ldk::ChannelManager, peers::dialer::Dialer};
 
 /// The operators' calls that pay or probe, and the driver of accepted payments.
 pub struct Sending {

@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use futures::future::{join_all, try_join_all};
+use holdfast_gossip::{first_hop::outbound::can_send, scid};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -29,11 +30,7 @@ use super::{
     Sending, destination,
     probe_results::{ProbeResult, is_probe, payment_hash, secret},
 };
-use crate::{
-    channels::outbound::can_send,
-    gossip::scid,
-    payments::{records, routes::FINAL_CLTV_DELTA},
-};
+use crate::payments::{records, routes::FINAL_CLTV_DELTA};
 
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Each failure teaches the pathfinder about a channel. After this many, the answer is no.

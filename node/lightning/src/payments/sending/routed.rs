@@ -6,6 +6,10 @@ use std::time::Instant;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::queue::CommitLock;
+use holdfast_gossip::{
+    first_hop::{outbound::sendable_msat, small_payments::is_small},
+    payment_router::{Choice, Request},
+};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentStatus};
 use holdfast_proto::{
     error::Error,
@@ -29,13 +33,9 @@ use super::{
     parts::Part,
     unused_orders::Payee,
 };
-use crate::{
-    channels::{outbound::sendable_msat, small_payments::is_small},
-    gossip::payment_router::{Choice, Request},
-    payments::{
-        forwarding::forwards::YOUTH,
-        records::{EndedPart, outbound_part},
-    },
+use crate::payments::{
+    forwarding::forwards::YOUTH,
+    records::{EndedPart, outbound_part},
 };
 
 #[derive(Clone, Serialize, Deserialize)]

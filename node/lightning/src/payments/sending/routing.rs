@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use bitcoin::secp256k1::PublicKey;
+use holdfast_gossip::hints;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::calls::{limits, parse};
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA};
@@ -12,7 +13,7 @@ use lightning::{
 };
 use lightning_invoice::RouteHint;
 
-use crate::{gossip::hints, payments::routes::FINAL_CLTV_DELTA};
+use crate::payments::routes::FINAL_CLTV_DELTA;
 
 /// The size of an onion.
 const MOST_RECORD_BYTES: usize = 1300;
@@ -77,7 +78,7 @@ impl RouteLimits {
         params.max_total_cltv_expiry_delta = self.max_cltv_delta.unwrap_or(MAX_CLTV_DELTA);
     }
 
-    /// Bars channels by their aliases, which never change. The [router](crate::gossip::payment_router) looks for them.
+    /// Bars channels by their aliases, which never change. The [router](holdfast_gossip::payment_router) looks for them.
     fn leave(
         &self,
         params: &mut PaymentParameters,

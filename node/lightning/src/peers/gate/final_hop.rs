@@ -2,6 +2,7 @@
 //! leader that loads the HTLC would panic again.
 
 use bitcoin::secp256k1::Secp256k1;
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     chain::channelmonitor::HTLC_FAIL_BACK_BUFFER,
@@ -11,8 +12,6 @@ use lightning::{
         onion_payment::peel_payment_onion,
     },
 };
-
-use crate::logger::TracingLogger;
 
 /// LDK takes the first bytes of a payment secret for ChaCha20's block counter, and panics if that wraps around.
 const LAST_BLOCK: [u8; 4] = [0xff; 4];

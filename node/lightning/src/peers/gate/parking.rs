@@ -6,14 +6,13 @@
 use std::time::Duration;
 
 use bitcoin::secp256k1::Secp256k1;
+use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::{
     channelmanager::PendingHTLCRouting::{Receive, ReceiveKeysend},
     msgs::{MessageSendEvent, UpdateAddHTLC},
     onion_payment::peel_payment_onion,
 };
-
-use crate::logger::TracingLogger;
 
 /// If the signer takes longer to open an onion, it is faster to mark the HTLC.
 const PATIENCE: Duration = Duration::from_millis(3);

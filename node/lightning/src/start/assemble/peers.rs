@@ -6,6 +6,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
+use holdfast_gossip::{funding::FundingOutputs, intake::Intake, message_turns::Turns};
 use holdfast_hub::{Hub, HubParts};
 use holdfast_model::PeerRow;
 use lightning::{
@@ -18,7 +19,6 @@ use zeroize::Zeroize;
 
 use super::common::Common;
 use crate::{
-    gossip::{funding::FundingOutputs, intake::Intake, message_turns::Turns},
     payments::offer_gate::OfferGate,
     peers::{
         dialer::Dialer,

@@ -11,16 +11,14 @@ use bitcoin::{
     Amount, Network, TxOut,
     secp256k1::{PublicKey, SECP256K1, SecretKey},
 };
-use holdfast_hub::Graph as _;
-use holdfast_lightning::{
-    gossip::{
-        funding::{Announced, Funding},
-        intake::Intake,
-        payment_router::PaymentRouter,
-    },
-    ldk::Graph,
+use holdfast_gossip::{
+    Graph,
+    funding::{Announced, Funding},
+    intake::Intake,
     logger::TracingLogger,
+    payment_router::PaymentRouter,
 };
+use holdfast_hub::Graph as _;
 use holdfast_rig::soon;
 use holdfast_wire::{
     gossip::Gossip,

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use holdfast_chain::FeeReports;
-use holdfast_lightning::{
-    channels::{
+use holdfast_gossip::{
+    first_hop::{
         close_limits::CloseLimits,
         outbound::{is_funder_drained, sendable_msat},
     },
-    gossip::scid,
+    scid,
 };
 use holdfast_model::PaymentStatus::{Failed, Pending, Succeeded};
 use holdfast_proto::{

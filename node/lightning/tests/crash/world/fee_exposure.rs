@@ -1,6 +1,6 @@
 //! Neither our HTLCs nor our rate take a commitment beyond the 500,000 sat that LND allows for its fee and its dust.
 
-use holdfast_lightning::channels::{
+use holdfast_gossip::first_hop::{
     close_limits::CloseLimits,
     outbound::{add_htlc, sendable_msat},
 };

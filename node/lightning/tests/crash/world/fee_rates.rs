@@ -1,10 +1,8 @@
 //! Peers whose fee rates the signer would count as a loss. The node must decide before it signs them.
 
 use holdfast_chain::FeeReports;
-use holdfast_lightning::{
-    channels::close_limits::CloseLimits,
-    peers::gate::fee_rates::{FREE, HTLCS_WITHOUT_ANCHORS},
-};
+use holdfast_gossip::first_hop::close_limits::CloseLimits;
+use holdfast_lightning::peers::gate::fee_rates::{FREE, HTLCS_WITHOUT_ANCHORS};
 use lightning::ln::{channel_state::ChannelDetails, types::ChannelId};
 
 use super::{CloseOrder, ENDS, OURS, World};

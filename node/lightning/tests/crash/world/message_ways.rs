@@ -10,18 +10,14 @@ use bitcoin::{
     constants::ChainHash,
     secp256k1::{PublicKey, Secp256k1},
 };
+use holdfast_gossip::{Graph, logger::TracingLogger, message_router::ReachableRouter, message_turns::Turns};
 use holdfast_hub::ChannelMessage;
-use holdfast_lightning::{
-    gossip::{message_router::ReachableRouter, message_turns::Turns},
-    ldk::Graph,
-    logger::TracingLogger,
-    payments::{
-        records::payment_message,
-        sending::{
-            accepted::{Entry, Record, Stage},
-            budget::Budget,
-            job::Job,
-        },
+use holdfast_lightning::payments::{
+    records::payment_message,
+    sending::{
+        accepted::{Entry, Record, Stage},
+        budget::Budget,
+        job::Job,
     },
 };
 use holdfast_proto::node::v1::FailureReason;

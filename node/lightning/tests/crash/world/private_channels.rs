@@ -6,7 +6,7 @@ use bitcoin::{
     Network,
     secp256k1::{PublicKey, Secp256k1},
 };
-use holdfast_lightning::{gossip::message_router::ReachableRouter, ldk::Graph, logger::TracingLogger};
+use holdfast_gossip::{Graph, logger::TracingLogger, message_router::ReachableRouter};
 use lightning::{
     blinded_path::{
         IntroductionNode,

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1};
-use holdfast_lightning::{gossip::scid, payments::sending::parts::bolt12_id};
+use holdfast_gossip::scid;
+use holdfast_lightning::payments::sending::parts::bolt12_id;
 use holdfast_model::{
     Direction, Effect, PaymentChange, PaymentKind,
     PaymentStatus::{Failed, Pending, Succeeded},

@@ -34,12 +34,12 @@ use lightning::{
 
 use super::{log_pause::LogPause, payment_paths::hops_to_us, setbacks::Setbacks};
 use crate::{
-    channels::{
+    Graph,
+    first_hop::{
         close_limits::CloseLimits,
         outbound::{as_first_hop, hindrance},
         small_payments::{SmallPayments, is_small},
     },
-    ldk::Graph,
 };
 
 thread_local! {
@@ -79,10 +79,10 @@ pub enum Choice {
 
 pub struct PaymentRouter {
     pub graph: Arc<Graph>,
-    pub(crate) policy: RoutingPolicy,
-    pub(crate) setbacks: Setbacks,
-    pub(crate) close_limits: Arc<CloseLimits>,
-    pub(crate) small: SmallPayments,
+    pub policy: RoutingPolicy,
+    pub setbacks: Setbacks,
+    pub close_limits: Arc<CloseLimits>,
+    pub small: SmallPayments,
     keys: Arc<RemoteKeys>,
     pathfinder: Mutex<Pathfinder>,
     /// As the pathfinder has them, whose lock a search holds for long.

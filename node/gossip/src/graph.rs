@@ -11,7 +11,7 @@ use lightning::routing::gossip::{
 };
 
 use super::scid;
-use crate::ldk::Graph;
+use crate::Graph;
 
 /// The default and the largest number of entries on a page. An answer must stay below gRPC's limit of 4 MB.
 const PAGE: usize = 100;

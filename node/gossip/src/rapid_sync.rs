@@ -16,7 +16,7 @@ use lightning::routing::gossip::NetworkGraph;
 use lightning_rapid_gossip_sync::{GraphSyncError, RapidGossipSync};
 
 use super::intake::Intake;
-use crate::ldk::{Graph, Logger};
+use crate::{Graph, Logger};
 
 /// The main network's whole graph has about 6 MB. LDK itself limits its content.
 const LIMIT: usize = 32 << 20;
@@ -124,7 +124,7 @@ fn pause_after(failures: u32) -> Duration {
 // The tests of holdfast-net use all of it.
 #[cfg(test)]
 #[allow(dead_code)]
-#[path = "../../../net/tests/https/server.rs"]
+#[path = "../../net/tests/https/server.rs"]
 mod https;
 
 #[cfg(test)]
@@ -136,10 +136,7 @@ mod tests {
     };
 
     use super::*;
-    use crate::{
-        gossip::{funding::Funding, intake::FindFunding},
-        logger::TracingLogger,
-    };
+    use crate::{funding::Funding, intake::FindFunding, logger::TracingLogger};
 
     /// LDK's own example, of four nodes and two channels on the main network, as of `time`.
     fn snapshot(time: u64) -> Vec<u8> {

@@ -16,7 +16,7 @@ use lightning::{
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{graph, intake::Intake};
-use crate::ldk::Graph;
+use crate::Graph;
 
 const LOOK: Duration = Duration::from_secs(5);
 const SOON: Duration = Duration::from_secs(60);

@@ -38,7 +38,7 @@ use tokio::{
 
 use self::{early::EarlyPolicies, postponed::Postponed};
 use super::funding::{Announced, Funding};
-use crate::ldk::Graph;
+use crate::Graph;
 
 /// How many messages are checked at a time. About a third of them wait for bitcoind.
 const AT_A_TIME: usize = 8;

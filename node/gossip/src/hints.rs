@@ -12,7 +12,7 @@ use lightning::ln::channel_state::ChannelDetails;
 use lightning_invoice::{RouteHint, RouteHintHop, RoutingFees};
 
 use super::graph;
-use crate::ldk::Router;
+use crate::Router;
 
 /// More would make the invoice too long for a QR code.
 const MAX_HINTS: usize = 3;

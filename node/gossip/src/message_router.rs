@@ -32,7 +32,7 @@ use super::{
     message_ways::{NoWay, Search},
     open_requests::OpenRequests,
 };
-use crate::ldk::{Graph, Logger, Router};
+use crate::{Graph, Logger, Router};
 
 /// Sends onion messages along channels. If strangers cannot connect to the node, a path through its oldest peer comes first.
 pub struct ReachableRouter {

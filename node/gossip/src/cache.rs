@@ -12,7 +12,7 @@ use holdfast_routing::{Map, Memory};
 use lightning::{ln::msgs::DecodeError, util::ser::ReadableArgs};
 use tokio::task::block_in_place;
 
-use crate::{ldk::Graph, logger::TracingLogger};
+use crate::{Graph, logger::TracingLogger};
 
 const GRAPH: &str = "graph";
 const MEMORY: &str = "routing-memory";

@@ -25,7 +25,7 @@ use super::{
     graph,
     hints::{is_known, route_hints},
 };
-use crate::ldk::Router;
+use crate::Router;
 
 /// Keeps an invoice small. A peer forwards through whichever of its channels with us has room, named or not.
 const MAX_PATHS_OF_PEER: usize = 3;
