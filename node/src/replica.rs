@@ -48,7 +48,7 @@ use holdfast_api::{Metrics, Operators};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::NodeConfig;
 use holdfast_hub::FollowCalls;
-use holdfast_lightning::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
+use holdfast_leader::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
 use holdfast_model::{CommitError, Store};
 use holdfast_net::Instance;
 use holdfast_ops::{progress, telemetry};
@@ -68,15 +68,14 @@ use tokio::{
     time::timeout,
 };
 
+pub use aside::Aside;
 use chain::RecentChain;
 use crash::CrashReporter;
+pub use crash::end_after_hang;
 use feed::Feed;
 use fronts::PeerEntrance;
 use heartbeat::{Heartbeat, keep_marks, report_progress};
 use warm::Health;
-
-pub use aside::Aside;
-pub use crash::end_after_hang;
 
 /// One replica, standing by or leading.
 pub struct Replica {

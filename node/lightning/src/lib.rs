@@ -23,14 +23,5 @@ pub mod onchain;
 pub mod payments;
 pub mod peers;
 pub mod precautions;
-pub mod run;
 pub mod settled;
-pub mod start;
 pub mod sweeps;
-
-pub use run::LightningNode;
-pub use start::{
-    Sources, StartError, Warm,
-    assemble::{Assembled, NodeCommitter, NodeParts},
-    phases::Phases,
-};

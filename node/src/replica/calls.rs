@@ -4,7 +4,7 @@ use std::{collections::HashMap, sync::Arc};
 
 use async_trait::async_trait;
 use holdfast_api::{LeaderCalls, NodeOps, caller};
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{
     error::Error,

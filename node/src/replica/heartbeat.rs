@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{Fatal, Grpc, OneSigner, Transport, v1};
 use holdfast_store::postgres::PgStore;

@@ -1,6 +1,6 @@
 //! Checks the calls for an earlier node's history, and passes them to the store.
 
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_proto::{
     Message,
     error::Error,

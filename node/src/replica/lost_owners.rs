@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},

@@ -6,7 +6,7 @@ use std::{
 };
 
 use holdfast_gossip::announcement::Announcement;
-use holdfast_lightning::{Assembled, LightningNode, NodeParts, Phases, Sources, Warm};
+use holdfast_leader::{Assembled, LightningNode, NodeParts, Phases, Sources, Warm};
 use holdfast_model::Loaded;
 use holdfast_net::Outbound;
 use holdfast_proto::error::Error;

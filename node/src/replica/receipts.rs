@@ -6,7 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use futures::future::try_join_all;
 use holdfast_api::EventSource;
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_model::{Direction, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     error::Error,

@@ -7,7 +7,7 @@
 use std::{convert::Infallible, time::Duration};
 
 use holdfast_api::Roles;
-use holdfast_lightning::{LightningNode, Warm};
+use holdfast_leader::{LightningNode, Warm};
 use holdfast_model::ReadError;
 use holdfast_ops::outage::Outage;
 use holdfast_store::postgres::StoreError;

@@ -14,7 +14,7 @@ use holdfast_api::Roles;
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_config::{COMMENTED_DEFAULT, NodeConfig};
 use holdfast_fake_bitcoind::{Answer, Blocks, FakeBitcoind};
-use holdfast_lightning::Warm;
+use holdfast_leader::Warm;
 use holdfast_postgres::server::{Server, until};
 use holdfast_proto::{identity::Role, pki};
 use serde_json::json;

@@ -138,7 +138,7 @@ impl Channels {
 
     /// The signed closing transactions that no block has yet. The wallet learns of them even if bitcoind refuses them, so that
     /// an operator can raise their fee.
-    pub(crate) fn unconfirmed_closes(&self, _: &CommitLock<'_>) -> Vec<Transaction> {
+    pub fn unconfirmed_closes(&self, _: &CommitLock<'_>) -> Vec<Transaction> {
         let is_unconfirmed = |id: &ChannelId| {
             let balances = self.monitors.get_monitor(*id).map(|monitor| monitor.get_claimable_balances());
             balances.is_ok_and(|all| all.iter().any(|one| matches!(one, Balance::ClaimableOnChannelClose { .. })))

@@ -32,7 +32,10 @@ use std::{collections::BTreeSet, sync::Arc};
 use bitcoin::Network;
 use holdfast_chain::{FeeEstimates, MAX_FEE_RATE};
 use holdfast_commit::kv::BufferedKv;
-use holdfast_gossip::Router;
+use holdfast_gossip::{
+    Router,
+    first_hop::{close_limits, outbound},
+};
 use holdfast_model::{ChannelRow, Page};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
@@ -67,28 +70,28 @@ pub struct Channels {
     pub(crate) calls: Arc<Calls>,
     pub(crate) network: Network,
     pub(crate) keys: Arc<RemoteKeys>,
-    pub(crate) manager: Arc<ChannelManager>,
+    pub manager: Arc<ChannelManager>,
     pub(crate) monitors: Arc<ChainMonitor>,
     pub(crate) wallet: Arc<Wallet>,
-    pub(crate) fees: Arc<FeeEstimates>,
+    pub fees: Arc<FeeEstimates>,
     pub(crate) dialer: Arc<Dialer>,
     pub(crate) outcomes: Arc<Outcomes>,
-    pub(crate) prices: Arc<prices::Prices>,
-    pub(crate) fundings: Arc<Fundings>,
-    pub(crate) cold: cold::ColdWallet,
+    pub prices: Arc<prices::Prices>,
+    pub fundings: Arc<Fundings>,
+    pub cold: cold::ColdWallet,
     /// What the wallet may hold besides the reserve.
-    pub(crate) ceiling_sat: Option<u64>,
-    pub(crate) router: Arc<Router>,
+    pub ceiling_sat: Option<u64>,
+    pub router: Arc<Router>,
     pub(crate) uptimes: uptime::Uptimes,
-    pub(crate) unfunded: Arc<Unfunded>,
+    pub unfunded: Arc<Unfunded>,
     pub(crate) history: Arc<History>,
-    pub(crate) restore: Arc<Restore>,
+    pub restore: Arc<Restore>,
     pub(crate) reserve: ReservePolicy,
-    pub(crate) claims: Arc<Claims>,
+    pub claims: Arc<Claims>,
     /// Notified when a transaction needs coins that hold the reserve.
-    pub(crate) division_wanted: Notify,
+    pub division_wanted: Notify,
     /// The channels that are closed because the signer has lost its record of them.
-    pub(crate) lost: BTreeSet<ChannelId>,
+    pub lost: BTreeSet<ChannelId>,
 }
 
 /// The parts of [`Channels`] that only operators' calls need.
@@ -157,7 +160,7 @@ impl Channels {
 
     /// Keeps the fee rate of our commitments, our HTLCs, and the forwards that we announce inside the signers' bound. If no
     /// signer answers, the last limits stay.
-    pub(crate) fn follow_bound(&self, of_forwards: &close_limits::CloseLimits) {
+    pub fn follow_bound(&self, of_forwards: &close_limits::CloseLimits) {
         if let Ok(loss) = self.keys.try_loss() {
             self.router.close_limits.follow(&loss);
             of_forwards.follow(&loss);
@@ -320,7 +323,7 @@ impl Channels {
     }
 
     /// If the wallet refused because its coins hold the reserve, has them divided, so that a later attempt succeeds.
-    pub(crate) fn divide_after(&self, refusal: &WalletError) {
+    pub fn divide_after(&self, refusal: &WalletError) {
         if matches!(refusal, WalletError::ReserveUnconfirmed { .. }) {
             self.division_wanted.notify_one();
         }

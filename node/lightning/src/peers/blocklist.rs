@@ -37,12 +37,7 @@ pub struct Blocklist {
 }
 
 impl Blocklist {
-    pub(crate) fn load(
-        calls: Arc<Calls>,
-        kv: Arc<BufferedKv>,
-        router: Arc<Router>,
-        manager: Arc<ChannelManager>,
-    ) -> Self {
+    pub fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, router: Arc<Router>, manager: Arc<ChannelManager>) -> Self {
         Self { changes: Mutex::new(kv.names(JOURNAL).len()), calls, kv, router, manager }
     }
 

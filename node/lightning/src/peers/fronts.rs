@@ -27,7 +27,7 @@ pub struct FrontControl {
 }
 
 impl FrontControl {
-    pub(crate) fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, hub: Arc<Hub>) -> Self {
+    pub fn load(calls: Arc<Calls>, kv: Arc<BufferedKv>, hub: Arc<Hub>) -> Self {
         let fronts = Self { calls, kv, hub, telling: Mutex::default() };
         fronts.tell_hub();
         fronts

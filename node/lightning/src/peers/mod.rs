@@ -29,13 +29,13 @@ use crate::ldk::ChannelManager;
 
 /// The operators' calls for peers.
 pub struct Peers {
-    pub(crate) calls: Arc<Calls>,
-    pub(crate) manager: Arc<ChannelManager>,
-    pub(crate) hub: Arc<Hub>,
-    pub(crate) dialer: Arc<Dialer>,
-    pub(crate) storage: Arc<PeerStorage>,
-    pub(crate) unanswered: Arc<gate::unanswered::Unanswered>,
-    pub(crate) peer_errors: Arc<gate::peer_errors::PeerErrors>,
+    pub calls: Arc<Calls>,
+    pub manager: Arc<ChannelManager>,
+    pub hub: Arc<Hub>,
+    pub dialer: Arc<Dialer>,
+    pub storage: Arc<PeerStorage>,
+    pub unanswered: Arc<gate::unanswered::Unanswered>,
+    pub peer_errors: Arc<gate::peer_errors::PeerErrors>,
 }
 
 impl Peers {

@@ -30,7 +30,7 @@ use std::{
 use futures::future::{OptionFuture, join_all};
 use holdfast_api::{Backend, Roles};
 use holdfast_doctor::{self as doctor, Asked, Check};
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_ops::memory;
 use holdfast_proto::{
     error::Error,

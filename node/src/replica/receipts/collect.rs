@@ -6,7 +6,7 @@
 
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
-use holdfast_lightning::LightningNode;
+use holdfast_leader::LightningNode;
 use holdfast_proto::{error::Error, receipts::SIGNED_AT_ONCE};
 use tokio::time::{Instant, sleep, timeout_at};
 

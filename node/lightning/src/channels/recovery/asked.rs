@@ -31,13 +31,13 @@ impl Asked {
         self.inner().recovering.insert(channel, peer);
     }
 
-    pub(crate) fn closed(&self, channel: &ChannelId) {
+    pub fn closed(&self, channel: &ChannelId) {
         let mut inner = self.inner();
         inner.recovering.remove(channel);
         inner.asked.remove(channel);
     }
 
-    pub(crate) fn is_recovering(&self, channel: &ChannelId) -> bool {
+    pub fn is_recovering(&self, channel: &ChannelId) -> bool {
         self.inner().recovering.contains_key(channel)
     }
 

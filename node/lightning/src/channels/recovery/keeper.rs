@@ -132,7 +132,7 @@ impl Recoveries {
         self.records().get(channel).cloned()
     }
 
-    pub(crate) fn all(&self) -> Vec<(ChannelId, Recovery)> {
+    pub fn all(&self) -> Vec<(ChannelId, Recovery)> {
         self.records().iter().map(|(channel, recovery)| (*channel, recovery.clone())).collect()
     }
 
@@ -140,7 +140,7 @@ impl Recoveries {
         self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    pub(crate) fn put(&self, _: &CommitLock<'_>, channel: ChannelId, recovery: Recovery) {
+    pub fn put(&self, _: &CommitLock<'_>, channel: ChannelId, recovery: Recovery) {
         self.save(&channel, &recovery);
         self.records().insert(channel, recovery);
     }

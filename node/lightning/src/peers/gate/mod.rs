@@ -31,16 +31,16 @@ pub mod dust;
 mod early_signatures;
 mod fee_changes;
 pub mod fee_rates;
-pub(crate) mod final_hop;
+pub mod final_hop;
 mod finished_closes;
 pub mod hooks;
 mod incoming;
-pub(crate) mod parking;
-pub(crate) mod peer_errors;
+pub mod parking;
+pub mod peer_errors;
 mod pending_channels;
 pub mod policies;
 mod splicing;
-pub(crate) mod unanswered;
+pub mod unanswered;
 mod view;
 
 use std::{
@@ -107,8 +107,8 @@ pub struct MessageGate<CM: Deref> {
     signatures: Mutex<EarlySignatures>,
     fee_changes: Mutex<FeeChanges>,
     claims: Mutex<Claims>,
-    pub(crate) unanswered: Arc<Unanswered>,
-    pub(crate) peer_errors: Arc<PeerErrors>,
+    pub unanswered: Arc<Unanswered>,
+    pub peer_errors: Arc<PeerErrors>,
     pending: Mutex<PendingChannels>,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,

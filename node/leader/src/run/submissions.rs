@@ -1,0 +1,125 @@
+//! The gateways' calls `Submit` and `Fence`, which concern both payments and withdrawals.
+
+use holdfast_lightning::payments::records::{payment_message, undecided_message};
+use holdfast_model::PaymentStatus;
+use holdfast_proto::{
+    error::Error,
+    node::v1::{self, fence_request::Subject, submit_request::Call},
+};
+use holdfast_requests::{
+    calls::parse,
+    gateways::{Spending, Submission, is_denial},
+};
+
+use super::LightningNode;
+
+impl LightningNode {
+    pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
+        let outcome = self.carry_out(request).await.map_err(|error| self.restore().doubt_refusal(error));
+        if outcome.as_ref().map_or_else(is_denial, has_failed) {
+            self.failures_are_final().await.map_err(|error| self.restore().doubt_refusal(error))?;
+        }
+        let answer = match outcome {
+            Err(Error::Refused { rule, why: reason }) => {
+                v1::SubmitResponse { refusal: Some(v1::SubmitRefusal { rule, reason }), ..Default::default() }
+            }
+            answer => answer?,
+        };
+        Ok(v1::SubmitResponse { now: Some(self.gateways.now()), ..answer })
+    }
+
+    async fn carry_out(&self, mut request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
+        let mut answer = v1::SubmitResponse::default();
+        match request.call.take().ok_or_else(|| Error::misuse("call", "is missing, or unknown to this replica"))? {
+            Call::PayInvoice(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.payment = Some(self.payments.sending.pay(call, Some(submission)).await?);
+            }
+            Call::PayOffer(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.payment = Some(self.payments.offers.pay_offer(call, Some(submission)).await?);
+            }
+            Call::SendKeysend(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.payment = Some(self.payments.sending.keysend(call, Some(submission)).await?);
+            }
+            Call::CreateRefund(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.payment = self.payments.offers.create_refund(call, Some(submission)).await?.payment;
+            }
+            Call::SendToRoute(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer = self.payments.sending.send_to_route(call, submission).await?;
+            }
+            Call::SendCoins(call) => {
+                let submission = Submission::parse(&request, &call.idempotency_key)?;
+                answer.withdrawal = Some(self.onchain.submit(call, submission).await?);
+            }
+        }
+        Ok(answer)
+    }
+
+    pub async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
+        self.calls.must_run()?;
+        // Commits that the database has lost may have paid.
+        self.admit().await?;
+        let subject = match request.subject.ok_or_else(|| Error::misuse("subject", "is missing"))? {
+            Subject::Payments(false) => return Err(Error::misuse("payments", "is false: send `failures` instead")),
+            subject => subject,
+        };
+        let is_on_chain = matches!(subject, Subject::Withdrawals(_));
+        let spending = if is_on_chain { Spending::Withdrawals } else { Spending::Payments };
+        // A gateway sends `Failures` after a fenced read, which may show failures that are newer than its fence.
+        if !matches!(subject, Subject::Failures(_)) {
+            self.gateways.fence(spending, matches!(subject, Subject::PaymentId(_))).await?;
+        }
+        let confirms_failures = !is_on_chain && !matches!(subject, Subject::Payments(_));
+        let row = match subject {
+            Subject::PaymentId(id) => {
+                let id = parse::hash("payment_id", &id)?;
+                // A retry that came while the fence waited has missed its commit.
+                if self
+                    .payments
+                    .sending
+                    .accepted
+                    .get(&id)
+                    .is_some_and(|retry| retry.commit > self.calls.queue().commits())
+                {
+                    self.calls.committed().await?;
+                }
+                let row = self.payments.sending.outbound_row(id).await?;
+                let may_be_paid = match &row {
+                    Some(row) => row.status == PaymentStatus::Failed && self.restore().may_lack_payments(),
+                    None => self.restore().is_undecided(),
+                };
+                if may_be_paid {
+                    // An error would hold up the gateway's whole stream.
+                    return Ok(v1::FenceResponse { payment: Some(undecided_message(id, row)) });
+                }
+                row
+            }
+            Subject::IdempotencyKey(key) => {
+                let row = self.calls.reader().attempt(&key).await?;
+                if row.is_none() {
+                    self.restore().must_be_decided()?;
+                }
+                row
+            }
+            Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
+        };
+        if confirms_failures {
+            self.failures_are_final().await?;
+        }
+        Ok(v1::FenceResponse { payment: row.map(payment_message) })
+    }
+
+    /// Waits until the signers have recorded the failures so far. Their answer may tell that the node is an old image.
+    async fn failures_are_final(&self) -> Result<(), Error> {
+        self.restore().failures_witnessed().await?;
+        self.restore().admit()
+    }
+}
+
+fn has_failed(answer: &v1::SubmitResponse) -> bool {
+    answer.failed_part.is_some() || answer.payment.as_ref().is_some_and(|it| it.status() == v1::PaymentStatus::Failed)
+}
