@@ -19,7 +19,6 @@
 pub mod channels;
 pub mod ldk;
 pub mod ledger;
-pub mod onchain;
 pub mod payments;
 pub mod peers;
 pub mod precautions;

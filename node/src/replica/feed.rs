@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
-use holdfast_lightning::onchain::withdrawals::{events::Report, record::Withdrawal};
 use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
+use holdfast_onchain::withdrawals::{events::Report, record::Withdrawal};
 use holdfast_proto::{
     error::Error,
     node::{

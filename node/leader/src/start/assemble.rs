@@ -15,7 +15,6 @@ use holdfast_lightning::{
     },
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
-    onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced},
     payments::{
         Payments,
         assemble::PaymentParts,
@@ -27,6 +26,7 @@ use holdfast_lightning::{
 };
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
+use holdfast_onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced};
 use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics};
 use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
 

@@ -23,10 +23,10 @@ use holdfast_lightning::{
     },
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
-    onchain::labels::skip_lost_addresses,
     payments::forwarding::forwards::Forwards,
 };
 use holdfast_model::{Caches, Loaded, Reader};
+use holdfast_onchain::labels::skip_lost_addresses;
 use holdfast_proto::absence;
 use holdfast_requests::{
     clock::{since_epoch, unix_now},

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
-use holdfast_lightning::onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal};
 use holdfast_model::{
     KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
 };
+use holdfast_onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal};
 use holdfast_proto::{
     doubt::{KEY_IN_USE, MayBeDone},
     error::Error,

@@ -1,8 +1,8 @@
 //! A repeated withdrawal gets a definite answer, whatever is stored under its key.
 
 use bitcoin::{Txid, hashes::Hash};
-use holdfast_lightning::onchain::withdrawals::record::{Status, Withdrawal, failure_mark};
 use holdfast_model::KeyRow;
+use holdfast_onchain::withdrawals::record::{Status, Withdrawal, failure_mark};
 use holdfast_proto::{
     doubt::{KEY_IN_USE, MayBeDone},
     error::Error,

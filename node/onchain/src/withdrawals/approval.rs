@@ -10,6 +10,7 @@ use std::{
 
 use bitcoin::Transaction;
 use holdfast_commit::queue::CommitLock;
+use holdfast_lightning::channels::reserve::RESERVE_UNCONFIRMED;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -32,7 +33,7 @@ use super::{
     request::{Payees, order, ordered},
     state::{State, decide},
 };
-use crate::{channels::reserve::RESERVE_UNCONFIRMED, onchain::Onchain};
+use crate::Onchain;
 
 const LOOK: Duration = Duration::from_secs(1);
 /// Thousands can wait, and payments need the signers too.
@@ -230,7 +231,7 @@ mod tests {
     use holdfast_wallet::WalletError;
 
     use super::*;
-    use crate::onchain::errors::wallet_error;
+    use crate::errors::wallet_error;
 
     #[test]
     fn only_a_lasting_refusal_ends_a_waiting_withdrawal() {

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::progress::{Progress, Stage};
-use crate::onchain::Onchain;
+use crate::Onchain;
 
 const NAMESPACE: &str = "withdrawal-reports";
 /// A reorganisation is reported until the transaction has this many confirmations.

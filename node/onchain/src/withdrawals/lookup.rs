@@ -25,7 +25,7 @@ use holdfast_requests::{
 use tokio::time::timeout;
 
 use super::record::Withdrawal;
-use crate::onchain::Onchain;
+use crate::Onchain;
 
 /// The namespace of the keys whose request was refused after a loss. The value is the time at which that was accepted.
 const REFUSED: &str = "refused-withdrawals";

@@ -13,7 +13,7 @@ use holdfast_requests::calls::pending::SendDetails;
 const NAMESPACE: &str = "send-origins";
 
 /// Call it for each transaction that the node has built.
-pub(crate) fn record(kv: &BufferedKv, txid: Txid, details: &SendDetails) {
+pub fn record(kv: &BufferedKv, txid: Txid, details: &SendDetails) {
     let is_first_version = details.withdrawal.as_ref().is_some_and(|withdrawal| !withdrawal.has_rival);
     if is_first_version || !details.replaces.is_empty() {
         // Cannot fail: it is a list of texts.

@@ -15,7 +15,7 @@ use super::{
     request::{Payees, Request},
     state::{Facts, KeyFact, Loss, OrderFacts, Tie},
 };
-use crate::onchain::Onchain;
+use crate::Onchain;
 
 impl Onchain {
     /// Asks the signers only if the database has lost commits, and has neither the key nor a pending transaction.

@@ -9,7 +9,7 @@ use holdfast_requests::calls::key_use::{FOUND_WITHDRAWALS, record_name};
 use serde::{Deserialize, Serialize};
 
 use super::fate::Versions;
-use crate::onchain::{
+use crate::{
     Onchain,
     labels::{self, Kind},
 };

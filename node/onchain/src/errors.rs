@@ -1,11 +1,10 @@
 //! The wallet's errors, as operators see them.
 
 use bdk_wallet::error::CreateTxError;
+use holdfast_lightning::channels::reserve::RESERVE_UNCONFIRMED;
 use holdfast_proto::error::Error;
 use holdfast_requests::calls::mempool::CHANGE_UNCONFIRMED;
 use holdfast_wallet::WalletError;
-
-use crate::channels::reserve::RESERVE_UNCONFIRMED;
 
 pub fn wallet_error(error: WalletError) -> Error {
     let field = match &error {

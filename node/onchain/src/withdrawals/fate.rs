@@ -1,20 +1,18 @@
 //! What became of a withdrawal: it waits or has confirmed, was replaced, or can no longer confirm.
 //!
-//! For one that may be old, first [recall its versions](crate::settled::Settled::recall_versions).
+//! For one that may be old, first [recall its versions](holdfast_lightning::settled::Settled::recall_versions).
 
 use std::collections::HashMap;
 
 use bitcoin::{Address, Amount, Script, ScriptBuf, Transaction, Txid};
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_lightning::settled::{LISTED_BLOCKS, REPLACED, versions};
 use holdfast_proto::error::Error;
 use holdfast_wallet::{DoubleSpent, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 use super::{origins::are_unrelated, state::Fate};
-use crate::{
-    onchain::{Onchain, errors::internal},
-    settled::{LISTED_BLOCKS, REPLACED, versions},
-};
+use crate::{Onchain, errors::internal};
 
 /// The namespace of operators' payments, by txid. They may be replaced, because nothing relies on their txid. The value
 /// is the script that receives the surplus if the payment has no change, and empty otherwise.
@@ -23,7 +21,7 @@ const SENDS: &str = "sends";
 const MERGES: &str = "merges";
 
 /// The transactions from which a repeated request gets its answer.
-pub(crate) struct Versions {
+pub struct Versions {
     pub paying: Transaction,
     /// The whole fee of `paying`.
     pub fee: Amount,
@@ -105,7 +103,7 @@ impl Onchain {
 
     /// The recent withdrawals whose payee will not be paid, each by its newest txid before any merge. `lost` comes from
     /// the wallet.
-    pub(crate) fn failed_sends(&self, lost: &HashMap<Txid, DoubleSpent>) -> Vec<Txid> {
+    pub fn failed_sends(&self, lost: &HashMap<Txid, DoubleSpent>) -> Vec<Txid> {
         let has_failed = |(txid, lost): &(&Txid, &DoubleSpent)| {
             (ANTI_REORG_DELAY..=LISTED_BLOCKS).contains(&lost.confirmations)
                 && lost.has_payees
@@ -119,7 +117,7 @@ impl Onchain {
     }
 
     /// The unconfirmed withdrawals and fundings that the mempool lacks, parents first.
-    pub(crate) fn dropped_sends(&self) -> Vec<Txid> {
+    pub fn dropped_sends(&self) -> Vec<Txid> {
         let channels = self.channels.manager.list_channels();
         let is_funding = |txid| channels.iter().filter_map(|it| it.funding_txo).any(|funding| funding.txid == txid);
         let is_ours =
@@ -164,7 +162,7 @@ impl Onchain {
 }
 
 /// Whether the wallet counts a later version of this transaction.
-pub(crate) fn is_replaced(kv: &BufferedKv, wallet: &Wallet, txid: Txid) -> bool {
+pub fn is_replaced(kv: &BufferedKv, wallet: &Wallet, txid: Txid) -> bool {
     versions(kv, txid).skip(1).any(|later| wallet.knows(later))
 }
 

@@ -8,7 +8,7 @@ use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_requests::{calls::key_use::record_name, clock::unix_now};
 use serde::{Deserialize, Serialize};
 
-use crate::onchain::Onchain;
+use crate::Onchain;
 
 const NAMESPACE: &str = "stranded-withdrawals";
 /// How long the doctor names a withdrawal after its last repeat.

@@ -107,7 +107,7 @@ impl Onchain {
     }
 
     /// Sends none of the pending transactions of a restored database, because lost commits may have ended them.
-    pub(crate) fn give_up_pending(&self, locked: &CommitLock<'_>) {
+    pub fn give_up_pending(&self, locked: &CommitLock<'_>) {
         PendingSend::all(&self.kv).iter().filter(|it| !it.is_signed).for_each(|it| self.forget(locked, it));
     }
 

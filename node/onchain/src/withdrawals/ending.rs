@@ -26,7 +26,7 @@ use super::{
     record::{Status, WaitingWithdrawal, Withdrawal},
     request::order,
 };
-use crate::onchain::Onchain;
+use crate::Onchain;
 
 /// Every replica holds the records in memory.
 const KEPT_S: u64 = 90 * 24 * 3600;
@@ -136,7 +136,7 @@ impl Onchain {
 
     /// Sends none of those that wait, because lost commits may have ended them. An old image has run before anybody
     /// noticed the loss, so it may also have stopped one that those commits have sent.
-    pub(crate) fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>, was_old_image: bool) {
+    pub fn give_up_withdrawals(&self, locked: &CommitLock<'_>, open: Vec<Withdrawal>, was_old_image: bool) {
         let reason = "the database has lost commits that may have sent it: see `holdfast-signer journal`";
         for it in open.into_iter().filter(|it| it.may_be_sent() || was_old_image) {
             let unknown = Withdrawal { state: Status::Unknown, rule: String::new(), reason: reason.into(), ..it };

@@ -1,7 +1,8 @@
 //! The on-chain wallet: operators' requests, and incoming deposits. The signer checks and signs every spend, and a
 //! transaction is broadcast only after the commit that records it (P2).
 //!
-//! Uses `commit`, `calls`, `gateways`, the chain and the wallet, and `channels` for the reserve that closes need.
+//! This crate may use the wallet, the chain, and `holdfast-lightning` with the crates below it. It needs the channels for
+//! the reserve that closes need. It knows no Lightning payment.
 
 mod bump;
 mod ceiling;
@@ -21,6 +22,7 @@ use std::{cmp::Reverse, str::FromStr, sync::Arc};
 use bitcoin::{Network, OutPoint, Txid};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv};
+use holdfast_lightning::{channels::Channels, precautions, settled::Settled};
 use holdfast_model::{LazyList, Page};
 use holdfast_proto::{
     error::Error,
@@ -40,19 +42,18 @@ use holdfast_wallet::{Form, GivenAddress, MAX_UNPAID, SigningWallet, Wallet};
 use tokio::task::block_in_place;
 
 use self::{labels::Kind, withdrawals::unknown::MempoolSearch};
-use super::{channels::Channels, precautions, settled::Settled};
 
 /// The operators' calls for the on-chain wallet.
 pub struct Onchain {
     calls: Arc<Calls>,
-    network: Network,
-    wallet: Arc<Wallet>,
+    pub network: Network,
+    pub wallet: Arc<Wallet>,
     signing_wallet: Arc<SigningWallet>,
     consolidation_sat_per_vb: Option<u32>,
     fees: Arc<FeeEstimates>,
     bitcoind: Arc<Bitcoind>,
     broadcaster: Arc<BufferedBroadcaster>,
-    kv: Arc<BufferedKv>,
+    pub kv: Arc<BufferedKv>,
     gateways: Arc<Gateways>,
     keys: Arc<RemoteKeys>,
     restore: Arc<Restore>,

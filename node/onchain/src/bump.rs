@@ -3,6 +3,7 @@
 use std::{collections::BTreeSet, str::FromStr, sync::Arc};
 
 use bitcoin::{FeeRate, Transaction, Txid, hashes::Hash};
+use holdfast_lightning::settled::versions;
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
@@ -23,7 +24,6 @@ use super::{
     publish::ReservedCoins,
     withdrawals::origins,
 };
-use crate::settled::versions;
 
 impl Onchain {
     /// Replaces the transaction or its whole chain, or adds a child that pays for both.

@@ -12,7 +12,7 @@ use holdfast_proto::{
 use holdfast_requests::calls::{idempotency::Key, limits, parse};
 use holdfast_wallet::Pays;
 
-use crate::onchain::{Onchain, labels};
+use crate::{Onchain, labels};
 
 /// A well-formed request.
 pub(super) struct Request {
@@ -111,7 +111,7 @@ impl Payees {
     }
 }
 
-pub(crate) fn coins(utxos: &[String]) -> Result<Vec<OutPoint>, Error> {
+pub fn coins(utxos: &[String]) -> Result<Vec<OutPoint>, Error> {
     let wrong = |text| Error::misuse("utxos", format!("must each be txid:vout, one is {text:?}"));
     utxos.iter().map(|text| OutPoint::from_str(text).map_err(|_| wrong(text))).collect()
 }

@@ -22,7 +22,7 @@ use super::{
     request::{Payees, Request, coins, order, orders, response},
     state::{Facts, State, decide, no_denial},
 };
-use crate::onchain::{
+use crate::{
     Onchain,
     errors::{internal, wallet_error},
     publish::ReservedCoins,

@@ -14,6 +14,7 @@ use std::{
 
 use bitcoin::{OutPoint, Transaction};
 use holdfast_commit::kv::BufferedKv;
+use holdfast_lightning::channels::fundings;
 use holdfast_proto::error::Error;
 use holdfast_requests::{
     calls::{mempool::unavailable, pending::PendingSend},
@@ -26,7 +27,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::{channels::fundings, onchain::Onchain};
+use crate::Onchain;
 
 /// How long a withdrawal waits for the search.
 const PATIENCE: Duration = Duration::from_secs(5);

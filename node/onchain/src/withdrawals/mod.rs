@@ -17,7 +17,7 @@ mod attempt;
 mod batch;
 mod ending;
 pub mod events;
-pub(crate) mod fate;
+pub mod fate;
 mod load;
 mod lookup;
 pub(super) mod origins;
@@ -53,7 +53,7 @@ impl Onchain {
     }
 
     /// Answers a request that a gateway has submitted, and charges its token.
-    pub(crate) async fn submit(
+    pub async fn submit(
         self: &Arc<Self>,
         request: v1::SendCoinsRequest,
         submission: Submission,
