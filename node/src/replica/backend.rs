@@ -10,16 +10,16 @@ use holdfast_api::{Backend, Books, EventSource, Htlcs, NodeOps, Operators, Rows,
 use holdfast_lightning::{
     channels::{HtlcsInFlight, backup, recovery::record},
     ledger::entry_message,
-    payments::{
-        decode::decode,
-        expiry::Expired,
-        offers,
-        receiving::lost::LostClaim,
-        records::{self, current_payment_message, invoice_message, payment_message, undecided_message},
-    },
     peers::storage,
 };
 use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
+use holdfast_payments::{
+    decode::decode,
+    expiry::Expired,
+    offers,
+    receiving::lost::LostClaim,
+    records::{self, current_payment_message, invoice_message, payment_message, undecided_message},
+};
 use holdfast_proto::{
     error::Error,
     node::{

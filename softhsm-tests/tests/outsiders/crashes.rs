@@ -183,7 +183,7 @@ async fn p9_a_panic_names_its_payment_and_kills_name_nothing() {
     assert_eq!(scene.postgres().client().await.unwrap().execute(damage, &[&hash]).await.unwrap(), 1);
     let entry = until_set_aside(&scene).await.unwrap();
     assert_eq!(entry.name, format!("payment:{hash}"));
-    assert!(entry.crash.starts_with("a panic at node/lightning/src/payments/"), "{entry:?}");
+    assert!(entry.crash.starts_with("a panic at node/payments/src/"), "{entry:?}");
     usable_with(&scene, &[alice, bob]).await.unwrap();
     scene.pay(&alice.invoice(1_000_000, "another").await.unwrap()).await.unwrap();
 }

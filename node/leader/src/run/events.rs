@@ -6,9 +6,9 @@ use holdfast_commit::{events::LockedEventHandler, queue::CommitLock};
 use holdfast_lightning::{
     channels::events::ChannelEvents,
     ledger::Ledger,
-    payments::{events::PaymentEvents, sending::parts::owner},
     peers::{dialer::Dialer, gate::unanswered::Unanswered, handlers::OnionMessenger},
 };
+use holdfast_payments::{events::PaymentEvents, sending::parts::owner};
 use holdfast_requests::quarantine::{Quarantine, Suspect, trail::blame};
 use lightning::events::Event;
 

@@ -28,11 +28,11 @@ use holdfast_lightning::{
     channels::{Channels, recovery::keeper::Recoveries},
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::Ledger,
-    payments::{Payments, forwarding::slots::SlotUsage, routes::Routes},
     peers::{Peers, dialer::Dialer, fronts::FrontControl},
 };
 use holdfast_model::KvKey;
 use holdfast_onchain::Onchain;
+use holdfast_payments::{Payments, forwarding::slots::SlotUsage, routes::Routes};
 use holdfast_proto::{
     error::Error,
     node::{count, timestamp, v1},

@@ -3,12 +3,12 @@
 use std::cmp;
 
 use holdfast_commit::queue::CommitLock;
-use holdfast_lightning::payments::sending::notes::Notes;
 use holdfast_model::{Effect, PaymentFilter};
 use holdfast_onchain::{
     labels::{self, Kind, skip_lost_addresses},
     withdrawals::record::Withdrawal,
 };
+use holdfast_payments::sending::notes::Notes;
 use holdfast_proto::{
     error::Error,
     node::v1,

@@ -1,7 +1,7 @@
 //! The gateways' calls `Submit` and `Fence`, which concern both payments and withdrawals.
 
-use holdfast_lightning::payments::records::{payment_message, undecided_message};
 use holdfast_model::PaymentStatus;
+use holdfast_payments::records::{payment_message, undecided_message};
 use holdfast_proto::{
     error::Error,
     node::v1::{self, fence_request::Subject, submit_request::Call},

@@ -15,18 +15,18 @@ use holdfast_lightning::{
     },
     ldk::{ChainMonitor, ChannelManager},
     ledger::{Ledger, LedgerParts, WarmJournal},
-    payments::{
-        Payments,
-        assemble::PaymentParts,
-        forwarding::{forwards::Forwards, screening::Screening},
-        routes::Routes,
-    },
     peers::{Peers, blocklist::Blocklist, fronts::FrontControl},
     settled::Settled,
 };
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
 use holdfast_onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced};
+use holdfast_payments::{
+    Payments,
+    assemble::PaymentParts,
+    forwarding::{forwards::Forwards, screening::Screening},
+    routes::Routes,
+};
 use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics};
 use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
 

@@ -1,11 +1,9 @@
 //! Why a node does not start.
 
 use holdfast_commit::close_records::CloseRecordError;
-use holdfast_lightning::{
-    channels::{fundings::FundingError, recovery::record::RecoveryError, spends::SpendError},
-    payments::{offer_gate::OfferError, receiving::holds::HoldError, sending::accepted::RecordError},
-};
+use holdfast_lightning::channels::{fundings::FundingError, recovery::record::RecoveryError, spends::SpendError};
 use holdfast_model::ReadError;
+use holdfast_payments::{offer_gate::OfferError, receiving::holds::HoldError, sending::accepted::RecordError};
 use holdfast_proto::error::Error;
 use holdfast_wallet::WalletError;
 

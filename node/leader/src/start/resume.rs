@@ -24,10 +24,8 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{policy_signatures, queue::CommitQueue};
 use holdfast_encoding::{CommitmentNumbers, EncodedChannel};
-use holdfast_lightning::{
-    channels::recovery::asked::Asked, ldk::ChannelManager, payments::forwarding::forwards::Forwards,
-    peers::gate::hooks::GateHooks,
-};
+use holdfast_lightning::{channels::recovery::asked::Asked, ldk::ChannelManager, peers::gate::hooks::GateHooks};
+use holdfast_payments::forwarding::forwards::Forwards;
 use holdfast_proto::error::Error;
 use holdfast_requests::restore::{Forgotten, Restore};
 use holdfast_signer_client::{RemoteKeys, v1};

@@ -23,10 +23,10 @@ use holdfast_lightning::{
     },
     ldk::{ChainMonitor, ChannelManager, Sweeper},
     ledger::{self, WarmJournal},
-    payments::forwarding::forwards::Forwards,
 };
 use holdfast_model::{Caches, Loaded, Reader};
 use holdfast_onchain::labels::skip_lost_addresses;
+use holdfast_payments::forwarding::forwards::Forwards;
 use holdfast_proto::absence;
 use holdfast_requests::{
     clock::{since_epoch, unix_now},

@@ -10,11 +10,11 @@ use holdfast_gossip::{
 use holdfast_lightning::{
     channels::spends::ChannelSpends,
     ldk::{NoFilter, Sweeper},
-    payments::{offer_gate::KnownOffers, receiving::holds::Holds},
     sweeps::Sweeps,
 };
 use holdfast_model::{Caches, Deposit, KvKey, RoutingPolicy};
 use holdfast_onchain::{labels, withdrawals::unknown};
+use holdfast_payments::{offer_gate::KnownOffers, receiving::holds::Holds};
 use holdfast_requests::restore::Restore;
 use holdfast_wallet::{SigningWallet, Wallet, WarmWallet};
 use lightning::{chain::BestBlock, util::ser::ReadableArgs};

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use holdfast_doctor::Check;
-use holdfast_lightning::payments::forwarding::slots::SlotUsage;
 use holdfast_onchain::withdrawals::stranded::StrandedWithdrawal;
+use holdfast_payments::forwarding::slots::SlotUsage;
 use holdfast_proto::node::v1::{
     self, Finding,
     FindingSeverity::{Note, Outage, Risk},

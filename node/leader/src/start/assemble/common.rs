@@ -3,10 +3,9 @@
 use std::sync::Arc;
 
 use bitcoin::secp256k1::PublicKey;
-use holdfast_lightning::{
-    channels::unfunded::Unfunded, payments::forwarding::closed::ClosedChannels, peers::handlers::relation,
-};
+use holdfast_lightning::{channels::unfunded::Unfunded, peers::handlers::relation};
 use holdfast_model::Reader;
+use holdfast_payments::forwarding::closed::ClosedChannels;
 use holdfast_requests::{
     calls::{Calls, outcomes::Outcomes},
     metrics::NodeMetrics,

@@ -8,21 +8,19 @@ use std::{
 use futures::future::BoxFuture;
 use holdfast_gossip::{funding::FundingOutputs, intake::Intake, message_turns::Turns};
 use holdfast_hub::{Hub, HubParts};
-use holdfast_lightning::{
-    payments::offer_gate::OfferGate,
-    peers::{
-        dialer::Dialer,
-        gate::{
-            MessageGate, close_fees::CloseFees, dust::DustLimits, peer_errors::PeerErrors, policies::Policies,
-            unanswered::Unanswered,
-        },
-        handlers::{Handlers, OnionMessenger},
-        next_node::NextNode,
-        onion_limiter::OnionLimiter,
-        storage::PeerStorage,
+use holdfast_lightning::peers::{
+    dialer::Dialer,
+    gate::{
+        MessageGate, close_fees::CloseFees, dust::DustLimits, peer_errors::PeerErrors, policies::Policies,
+        unanswered::Unanswered,
     },
+    handlers::{Handlers, OnionMessenger},
+    next_node::NextNode,
+    onion_limiter::OnionLimiter,
+    storage::PeerStorage,
 };
 use holdfast_model::PeerRow;
+use holdfast_payments::offer_gate::OfferGate;
 use lightning::{
     ln::{channel_state::ChannelDetails, peer_handler::IgnoringMessageHandler, types::ChannelId},
     sign::NodeSigner,

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use bitcoin::{Amount, OutPoint};
-use holdfast_lightning::payments::sending::{parts::owner, probe_results::is_probe};
 use holdfast_model::PaymentStatus;
+use holdfast_payments::sending::{parts::owner, probe_results::is_probe};
 use lightning::{
     events::{ClosureReason, Event},
     ln::{channelmanager::FailureCode, types::ChannelId},

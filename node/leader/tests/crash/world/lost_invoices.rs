@@ -1,7 +1,7 @@
 //! No call denies a payment to us that lost commits have claimed.
 
-use holdfast_lightning::payments::expiry::Expiry;
 use holdfast_model::PaymentStatus;
+use holdfast_payments::expiry::Expiry;
 use holdfast_proto::{error::Error, node::v1};
 use lightning::ln::channelmanager::{PaymentId, RecipientOnionFields};
 

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use holdfast_lightning::payments::{expiry::Expiry, sending::job::Job};
 use holdfast_model::PaymentStatus::{Failed, Pending, Succeeded};
 use holdfast_onchain::withdrawals::record::Withdrawal;
+use holdfast_payments::{expiry::Expiry, sending::job::Job};
 use holdfast_proto::{
     error::Error,
     node::v1::{

@@ -12,7 +12,7 @@ use bitcoin::{
 };
 use holdfast_gossip::{Graph, logger::TracingLogger, message_router::ReachableRouter, message_turns::Turns};
 use holdfast_hub::ChannelMessage;
-use holdfast_lightning::payments::{
+use holdfast_payments::{
     records::payment_message,
     sending::{
         accepted::{Entry, Record, Stage},

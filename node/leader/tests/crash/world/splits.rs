@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1};
 use holdfast_gossip::scid;
-use holdfast_lightning::payments::sending::parts::bolt12_id;
 use holdfast_model::{
     Direction, Effect, PaymentChange, PaymentKind,
     PaymentStatus::{Failed, Pending, Succeeded},
 };
+use holdfast_payments::sending::parts::bolt12_id;
 use holdfast_proto::{
     node::{duration, signed, v1},
     signer::v1::{Payment as Ordered, order::What},

@@ -1,0 +1,282 @@
+//! Creates BOLT 11 invoices.
+
+use std::{sync::Arc, time::Duration};
+
+use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
+use holdfast_commit::queue::CommitLock;
+use holdfast_gossip::{
+    hints::{parse_hop, route_hints},
+    payment_router::ASKED_CLTV_DELTA,
+};
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
+use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_requests::{
+    calls::{
+        self,
+        backlog::Place,
+        idempotency::{Asked, Key},
+        limits, parse,
+    },
+    clock::since_epoch,
+};
+use lightning::{
+    ln::channelmanager::MIN_FINAL_CLTV_EXPIRY_DELTA,
+    sign::NodeSigner,
+    types::payment::{PaymentHash, PaymentPreimage},
+};
+use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
+use zeroize::Zeroizing;
+
+use super::{Receiving, holds::MARGIN_BLOCKS};
+use crate::{bolt11::Draft, expiry::Expired, records::invoice_message};
+
+const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
+/// A day. Most of it is time to settle.
+const DEFAULT_HOLD_DELTA: u16 = 144;
+/// Leaves nine blocks, about 90 minutes, between the payment and its cancellation.
+const MIN_HOLD_DELTA: u16 = MIN_FINAL_CLTV_EXPIRY_DELTA + MARGIN_BLOCKS as u16 + 6;
+/// Payers limit the delay of a whole route, most of them to two weeks.
+const MAX_DELTA: u16 = 1008;
+/// Payers are asked for this many more blocks than we need, because blocks may be found while they pay.
+const BLOCKS_ON_THE_WAY: u16 = 3;
+const MAX_METADATA_BYTES: usize = 512;
+/// In all given hints together. More could exceed the length that payers parse.
+const MAX_HINT_HOPS: usize = 20;
+
+impl Receiving {
+    pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
+        let key = key(&request)?;
+        let (this, place) = (self.clone(), self.backlog.invoices.enter()?);
+        let _turn = self.backlog.bursts.admit(|| self.calls.queue().has_traffic()).await;
+        self.calls.must_run()?;
+        let made = self.calls.once(key, move |asked| async move {
+            let (payment_hash, expired) = match asked {
+                Asked::Before(payment_hash) => (payment_hash, Expired::read(this.calls.reader()).await?),
+                Asked::Now(key) => (this.new_invoice(request, key, place).await?, Expired::default()),
+            };
+            let row = this.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
+            invoice_message(row.ok_or_else(|| Error::Internal("a committed invoice has no row".into()))?, &expired)
+        });
+        made.await
+    }
+
+    /// Returns the invoice's payment hash once the invoice is durable.
+    async fn new_invoice(
+        &self,
+        request: v1::CreateInvoiceRequest,
+        key: Option<Key>,
+        place: Place,
+    ) -> Result<[u8; 32], Error> {
+        self.calls.must_sign()?;
+        // Some payers take 0 for "any amount", and others refuse it.
+        let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;
+        let expiry = limits::duration("expiry", request.expiry)?.unwrap_or(DEFAULT_EXPIRY);
+        let expiry =
+            u32::try_from(expiry.as_secs()).map_err(|_| Error::misuse("expiry", "must be at most 100 years"))?;
+        if expiry == 0 {
+            return Err(Error::misuse("expiry", "must be at least a second"));
+        }
+        let given_hash = optional_hash("payment_hash", &request.payment_hash)?.map(PaymentHash);
+        let holds = request.hold || given_hash.is_some();
+        let preimage = optional_hash("preimage", &request.preimage)?.map(PaymentPreimage);
+        if holds && preimage.is_some() {
+            return Err(Error::misuse(
+                "preimage",
+                "excludes hold and payment_hash: to hold a payment, give only its hash",
+            ));
+        }
+        let given_hash = given_hash.or(preimage.map(PaymentHash::from));
+        let description_hash = optional_hash("description_hash", &request.description_hash)?;
+        if description_hash.is_some() && !request.description.is_empty() {
+            return Err(Error::misuse("description_hash", "excludes description: give only one of them"));
+        }
+        // Until the row is durable, nothing else shows a second request that the hash is taken.
+        let mut _only_one = None;
+        let mut watched = None;
+        if let Some(given) = given_hash {
+            _only_one = Some(self.beginning.take(&format!("invoice {given}")).await);
+            watched = Some(self.arrivals.watch(given.0));
+            self.must_be_unused(given.0).await?;
+        }
+        let label = parse::label(request.label)?;
+        let metadata = hex::decode(&request.metadata).map_err(|_| Error::misuse("metadata", "must be hex"))?;
+        if metadata.len() > MAX_METADATA_BYTES {
+            return Err(Error::misuse(
+                "metadata",
+                format!("must be at most {MAX_METADATA_BYTES} bytes, is {}", metadata.len()),
+            ));
+        }
+        let delta = final_delta(request.final_cltv_delta, holds)?;
+        let mut hints = given_hints(&request.route_hints)?;
+        let registered = match given_hash {
+            Some(hash) => {
+                self.manager.create_inbound_payment_for_hash(hash, amount_msat, expiry, delta).map(|s| (hash, s))
+            }
+            None => self.manager.create_inbound_payment(amount_msat, expiry, delta),
+        };
+        let (payment_hash, payment_secret) =
+            registered.map_err(|()| Error::misuse("amount_msat", "exceeds 21 million bitcoin"))?;
+        let sign = || {
+            if !request.only_given_hints {
+                hints.extend(route_hints(
+                    &self.backlog.channels.since(place.entered, || self.manager.list_channels()),
+                    amount_msat,
+                    &self.router,
+                    self.keys.node_id(),
+                ));
+            }
+            self.sign(Draft {
+                network: self.network,
+                payee: self.manager.get_our_node_id(),
+                payment_hash,
+                payment_secret,
+                amount_msat,
+                description: request.description,
+                description_hash,
+                created: since_epoch(),
+                expiry: Duration::from_secs(expiry.into()),
+                final_cltv_delta: delta.map_or(ASKED_CLTV_DELTA, |delta| delta + BLOCKS_ON_THE_WAY),
+                metadata: metadata.clone(),
+                hints,
+            })
+        };
+        let invoice = place.block(|| match given_hash {
+            Some(hash) => self.forwards.screening.unless_forwarding(&*self.manager, hash, sign).unwrap_or_else(|| {
+                let why = format!("an HTLC with the hash {hash} is in flight: use another hash, or wait until it ends");
+                Err(Error::AlreadyExists(why))
+            }),
+            None => sign(),
+        });
+        let invoice = invoice.await?;
+        let payment_hash = payment_hash.0;
+        let record = |locked: &CommitLock<'_>| {
+            // Somebody who knows the preimage may have paid the hash while the signer worked.
+            if watched.is_some_and(|it| it.has_ended() || self.fresh_claims.contains(&PaymentHash(payment_hash))) {
+                return Err(exists(payment_hash));
+            }
+            if self.expiry.is_ahead(since_epoch().as_secs()) {
+                return Err(Error::unavailable("the leader, whose clock was just set back"));
+            }
+            let (made, lasts) = (invoice.duration_since_epoch().as_secs(), invoice.expiry_time().as_secs());
+            if holds && !self.holds.add(payment_hash, made, lasts) {
+                return Err(exists(payment_hash));
+            }
+            self.expiry.created(locked, &invoice);
+            let row =
+                PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
+            self.calls.queue().stateless_effect(Effect::Payment(PaymentChange {
+                amount_msat,
+                invoice: Some(invoice.to_string()),
+                label,
+                metadata: (!metadata.is_empty()).then_some(metadata),
+                sealed_preimage: preimage.map(|preimage| self.toggle_seal(&payment_hash, preimage.0)),
+                ..row
+            }));
+            if let Some(key) = key {
+                self.calls.queue().stateless_effect(key.stands_for(payment_hash));
+            }
+            // Under the mutex, or the commit may have begun, and this would wait for another one.
+            Ok(self.calls.committed())
+        };
+        place.block(|| self.calls.queue().with_state(record)).await?.await?;
+        Ok(payment_hash)
+    }
+
+    /// Encrypts or decrypts the preimage of a hash. Otherwise, a reader of the database who is on the payment's route
+    /// could take the payment.
+    pub fn toggle_seal(&self, hash: &[u8; 32], preimage: [u8; 32]) -> [u8; 32] {
+        let mut engine = HmacEngine::<sha256::Hash>::new(&Zeroizing::new(self.keys.get_receive_auth_key().0)[..]);
+        engine.input(b"holdfast sealed preimage");
+        engine.input(hash);
+        let pad = Hmac::from_engine(engine).to_byte_array();
+        std::array::from_fn(|at| preimage[at] ^ pad[at])
+    }
+
+    /// The preimage that the creator of the row's invoice has chosen.
+    pub(crate) fn chosen_preimage(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
+        let preimage = PaymentPreimage(self.toggle_seal(&row.payment_id, row.sealed_preimage?));
+        (PaymentHash::from(preimage).0 == row.payment_id).then_some(preimage)
+    }
+
+    pub async fn reveal_preimage(
+        &self,
+        request: v1::RevealPreimageRequest,
+    ) -> Result<v1::RevealPreimageResponse, Error> {
+        let hash = parse::hash("payment_hash", &request.payment_hash)?;
+        let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+        let row = row.filter(|row| row.status == PaymentStatus::Pending && !self.holds.contains(&hash));
+        let preimage = row.and_then(|row| self.preimage_of(&row));
+        Ok(v1::RevealPreimageResponse { preimage: preimage.map(|it| hex::encode(it.0)).unwrap_or_default() })
+    }
+
+    /// Returns the preimage of the row's invoice, unless only its creator has it.
+    pub(super) fn preimage_of(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
+        self.chosen_preimage(row).or_else(|| {
+            let invoice: Bolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
+            self.manager.get_payment_preimage(PaymentHash(row.payment_id), *invoice.payment_secret()).ok()
+        })
+    }
+
+    async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
+        self.find_lost_deposit(payment_hash).await?.must_be_decided()?;
+        match self.calls.reader().payment_in(payment_hash, Direction::Inbound).await? {
+            Some(_) => Err(exists(payment_hash)),
+            None => self.imported.must_not_contain(payment_hash, Direction::Inbound).await,
+        }
+    }
+
+    /// Blocks while the signer is unavailable.
+    fn sign(&self, draft: Draft) -> Result<Bolt11Invoice, Error> {
+        let raw = draft.build().map_err(|error| match error {
+            CreationError::DescriptionTooLong => Error::misuse("description", error.to_string()),
+            _ => Error::refused("invoice", error.to_string()),
+        })?;
+        let signature = self.keys.invoice_signature(&raw);
+        let signed = raw.sign(|_| signature).map_err(|refusal| self.not_signed(refusal))?;
+        Bolt11Invoice::from_signed(signed).map_err(|e| Error::Internal(format!("a new invoice: {e}")))
+    }
+
+    /// An operator may have paused the signer a moment ago.
+    fn not_signed(&self, refusal: Error) -> Error {
+        match self.keys.paused_by() {
+            Ok(Some(by)) => calls::paused(&by),
+            _ => refusal,
+        }
+    }
+}
+
+/// An idempotency key covers everything in the request but the label.
+fn key(request: &v1::CreateInvoiceRequest) -> Result<Option<Key>, Error> {
+    let invoice = v1::CreateInvoiceRequest { label: String::new(), idempotency_key: String::new(), ..request.clone() };
+    Key::parse(&request.idempotency_key, &[b"invoice", &invoice.encode_to_vec()])
+}
+
+fn given_hints(hints: &[v1::RouteHint]) -> Result<Vec<RouteHint>, Error> {
+    let lengths = || hints.iter().map(|hint| hint.hops.len());
+    if lengths().any(|hops| !(1..=12).contains(&hops)) || lengths().sum::<usize>() > MAX_HINT_HOPS {
+        let why = format!("must have 1 to 12 hops each, and at most {MAX_HINT_HOPS} in all");
+        return Err(Error::misuse("route_hints", why));
+    }
+    hints.iter().map(|hint| hint.hops.iter().map(parse_hop).collect::<Result<_, _>>().map(RouteHint)).collect()
+}
+
+fn optional_hash(field: &str, hex: &str) -> Result<Option<[u8; 32]>, Error> {
+    (!hex.is_empty()).then(|| parse::hash(field, hex)).transpose()
+}
+
+fn exists(payment_hash: [u8; 32]) -> Error {
+    Error::AlreadyExists(format!("an invoice has the payment hash {} already", hex::encode(payment_hash)))
+}
+
+/// How many blocks the last hop must leave us, in the form that LDK expects.
+fn final_delta(asked: Option<i32>, holds: bool) -> Result<Option<u16>, Error> {
+    let min = if holds { MIN_HOLD_DELTA } else { MIN_FINAL_CLTV_EXPIRY_DELTA };
+    match asked {
+        None => Ok(holds.then_some(DEFAULT_HOLD_DELTA)),
+        Some(delta) => {
+            let delta = limits::within("final_cltv_delta", delta, min.into()..=MAX_DELTA.into())?;
+            // It is at most MAX_DELTA.
+            Ok(u16::try_from(delta).ok())
+        }
+    }
+}

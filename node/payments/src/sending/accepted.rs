@@ -1,0 +1,546 @@
+//! The payments that the node has accepted, and that have not ended.
+//!
+//! One commit has a payment's [`Record`], its pending row, its key and its token's reservation. One later commit has
+//! the final row and the token's charge, and removes the record. In between, whoever leads [drives](super::drive) it.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
+};
+
+use hex::FromHex;
+use holdfast_commit::{
+    kv::BufferedKv,
+    queue::{CommitLock, CommitQueue},
+    stored,
+};
+use holdfast_gossip::Router;
+use holdfast_lightning::ldk::ChannelManager;
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_proto::{
+    error::Error,
+    node::{Word, default_max_fee_msat, v1::FailureReason},
+};
+use holdfast_requests::{
+    calls::{backlog::Place, outcomes::Outcomes},
+    clock::{since_epoch, unix_now},
+    gateways::Gateways,
+    metrics::NodeMetrics,
+};
+use lightning::{
+    ln::channelmanager::{PaymentId, RecentPaymentDetails, RecipientOnionFields},
+    routing::router::{Path, RouteParameters},
+    types::payment::PaymentHash,
+};
+use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
+
+use super::{
+    budget::{Budget, DEFAULT_RETRY_FOR},
+    ended::EndedPayments,
+    job::{Job, Transfer},
+    parts::Part,
+    probe_results,
+};
+
+const NAMESPACE: &str = "accepted-payments";
+/// Builds with schema 21 left payments here that waited for their caller to repeat them.
+const WITHOUT_REQUEST: &str = "put-off-payments";
+const KEYLESS_FAILURE: (&str, &str) = ("signer", "keyless-failure");
+/// How long a payee has for its invoice if an outage has used up the payment's time.
+const LEAST_WAIT: Duration = Duration::from_secs(1);
+const NO_INVOICE: &str = "the payee sent no invoice in time: it may be offline, or a node on the way has dropped onion \
+                          messages. Pay again with fewer offers at once, or ask for a BOLT 11 invoice";
+
+/// All that a leader needs to bring a payment to its end.
+#[derive(Clone, Serialize, Deserialize)]
+pub struct Record {
+    pub job: Job,
+    pub stage: Stage,
+    pub amount_msat: u64,
+    pub budget: Budget,
+    /// The part of the fee limit that neither its cap nor its token's budget has set aside, because no route has needed it.
+    /// Otherwise, a payee could fill both by holding tiny payments with large fee limits.
+    #[serde(default)]
+    pub spare_msat: u64,
+    /// When the budget's timeout began, since the Unix epoch.
+    pub since: Duration,
+    pub key: Option<String>,
+    /// The token of the gateway's client.
+    pub token: Option<String>,
+    #[serde(default)]
+    pub parts: Vec<Part>,
+    /// LDK's id for its probes. They all have one hash, so that they take no more of the signers' bound than a payment.
+    pub probe: Option<[u8; 32]>,
+    /// If it is set, no further part leaves, and the payment fails for this reason when the last one is back.
+    pub failure: Option<String>,
+    /// The [refusal](stored_refusal) that ends it, kept until LDK reports the failure.
+    #[serde(default)]
+    pub refusal: Option<String>,
+    /// What the pathfinder knows about it, in hex.
+    #[serde(default)]
+    pub progress: String,
+    /// Whether commits that the database has lost may have paid it. Only the signers or an operator can then fail it.
+    #[serde(default)]
+    pub may_be_paid: bool,
+    /// Tells it from other attempts with its id in the signers' journal. Records of version 0.5 have 0.
+    #[serde(default)]
+    pub attempt: u64,
+    /// The fingerprint of the request under its key, in hex.
+    #[serde(default)]
+    pub request: String,
+    /// The hash of the BOLT 12 invoice that it has got in lost commits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_hash: Option<[u8; 32]>,
+}
+
+impl Record {
+    pub fn new(job: Job, stage: Stage, amount_msat: u64, budget: Budget) -> Self {
+        let (since, parts, progress) = (since_epoch(), Vec::new(), String::new());
+        Self {
+            job,
+            stage,
+            amount_msat,
+            budget,
+            spare_msat: 0,
+            since,
+            key: None,
+            token: None,
+            parts,
+            probe: None,
+            failure: None,
+            refusal: None,
+            progress,
+            may_be_paid: false,
+            attempt: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX),
+            request: String::new(),
+            lost_hash: None,
+        }
+    }
+
+    /// The payment of an offer or a refund has no hash before its invoice.
+    pub(super) fn hash(&self, id: [u8; 32]) -> Option<[u8; 32]> {
+        self.lost_hash.or(match &self.job {
+            Job::Send(transfer) => Some(transfer.hash),
+            Job::Routed(_) => Some(id),
+            Job::RequestInvoice { .. } | Job::AwaitInvoice => None,
+        })
+    }
+
+    /// The amount and the fee of its parts.
+    pub fn in_flight_msat(&self) -> (u64, u64) {
+        let paths = || self.parts.iter().map(|part| &part.path);
+        (paths().map(Path::final_value_msat).sum(), paths().map(Path::fee_msat).sum())
+    }
+
+    pub fn verdict(&self) -> Option<FailureReason> {
+        self.failure.as_deref().map(|word| FailureReason::from_word(word).unwrap_or(FailureReason::Other))
+    }
+
+    pub fn age(&self) -> Duration {
+        since_epoch().saturating_sub(self.since)
+    }
+
+    pub fn time_left(&self) -> Duration {
+        self.budget.timeout.saturating_sub(self.age())
+    }
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Stage {
+    /// Has the order of the first call, in hex. The signers see no other.
+    Unapproved {
+        order: String,
+    },
+    Approved,
+    /// LDK has had it at least once, or a probe for it has failed.
+    Begun,
+}
+
+/// A record, and what only this leader knows about it.
+#[derive(Clone)]
+pub struct Entry {
+    pub record: Record,
+    /// When to take the next step. `None` while LDK has it, or the call that brought it.
+    pub due: Option<Instant>,
+    /// Whether it is from an earlier leader, and was not compared with its row yet.
+    pub is_inherited: bool,
+    /// The probes that wait for the signers' approval.
+    pub probes: Vec<Path>,
+    /// The lower `spare_msat` that a dear route needs, while it waits for the signers' approval.
+    pub next_spare_msat: Option<u64>,
+    /// The reason that it fails with when its time is up.
+    pub failure: FailureReason,
+    /// The commit that accepts it.
+    pub commit: u64,
+    /// Held until the first round.
+    pub place: Option<Arc<Place>>,
+}
+
+impl Entry {
+    pub fn new(record: Record) -> Self {
+        let failure = FailureReason::Timeout;
+        Self {
+            record,
+            due: None,
+            is_inherited: false,
+            probes: Vec::new(),
+            next_spare_msat: None,
+            failure,
+            commit: 0,
+            place: None,
+        }
+    }
+
+    /// Notes that LDK has it. LDK would wait for an offer's invoice by a clock of its own.
+    pub fn handed_over(&mut self) {
+        let awaits_invoice = matches!(self.record.job, Job::RequestInvoice { .. });
+        self.due = awaits_invoice.then(|| Instant::now() + self.record.time_left().max(LEAST_WAIT));
+        (self.record.stage, self.place) = (Stage::Begun, None);
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("the record of payment `{0}` does not parse")]
+pub struct RecordError(String);
+
+pub struct Accepted {
+    pub kv: Arc<BufferedKv>,
+    pub queue: Arc<CommitQueue>,
+    pub manager: Arc<ChannelManager>,
+    pub router: Arc<Router>,
+    pub gateways: Arc<Gateways>,
+    pub outcomes: Arc<Outcomes>,
+    pub ended: Arc<EndedPayments>,
+    pub metrics: NodeMetrics,
+    pub entries: Mutex<HashMap<[u8; 32], Entry>>,
+    /// Tells the driver that an event has made a payment due.
+    pub woken: Notify,
+    /// Tells the idle driver that a payment will be due.
+    pub scheduled: Notify,
+}
+
+impl Accepted {
+    /// Reads the records of earlier leaders. Call it before LDK's events are handled.
+    pub fn inherit(&self, locked: &CommitLock<'_>) -> Result<(), RecordError> {
+        let in_ldk: HashSet<_> = self.manager.list_recent_payments().iter().map(id_of).collect();
+        for name in self.kv.names(NAMESPACE) {
+            let record = self.kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
+            let (id, record) = <[u8; 32]>::from_hex(&name).ok().zip(record).ok_or(RecordError(name))?;
+            let mut entry = Entry { is_inherited: true, due: Some(Instant::now()), ..Entry::new(record) };
+            entry.record.parts.retain(|part| in_ldk.contains(&part.ldk_id));
+            if let Job::Send(transfer) = &entry.record.job {
+                let paths = entry.record.parts.iter().map(|part| part.path.clone()).collect();
+                let (progress, hash) =
+                    (hex::decode(&entry.record.progress).unwrap_or_default(), PaymentHash(transfer.hash));
+                self.router.pathfinder().resume(PaymentId(id), &progress, hash, paths, unix_now());
+            }
+            if in_ldk.contains(&id) && entry.record.parts.is_empty() && !entry.record.may_be_paid {
+                entry.handed_over();
+            }
+            self.entries().insert(id, entry);
+        }
+        for name in self.kv.names(WITHOUT_REQUEST) {
+            self.kv.delete(WITHOUT_REQUEST, &name);
+            if let Some(id) = <[u8; 32]>::from_hex(&name).ok().filter(|id| !in_ldk.contains(id)) {
+                self.fail(locked, id, None, FailureReason::Timeout);
+            }
+        }
+        Ok(())
+    }
+
+    pub fn get(&self, id: &[u8; 32]) -> Option<Entry> {
+        self.entries().get(id).cloned()
+    }
+
+    /// Requests no commit, so that a new record can share that of its first attempt.
+    pub fn put(&self, _: &CommitLock<'_>, id: [u8; 32], mut entry: Entry) {
+        entry.record.progress = hex::encode(self.router.pathfinder().progress(PaymentId(id)));
+        // Cannot fail: a record has no map, and its paths are written as text.
+        let (name, bytes) = (hex::encode(id), serde_json::to_vec(&entry.record).expect("a record is valid JSON"));
+        if self.kv.get(NAMESPACE, &name).as_ref() != Some(&bytes) {
+            self.kv.stage(NAMESPACE, &name, bytes);
+        }
+        let is_scheduled = entry.due.is_some();
+        self.entries().insert(id, entry);
+        if is_scheduled {
+            self.scheduled.notify_one();
+        }
+    }
+
+    /// Makes the token's budget hold all of a payment but `spare_msat`.
+    pub(super) fn set_spare(&self, record: &mut Record, spare_msat: u64) -> Result<(), Error> {
+        if spare_msat != record.spare_msat
+            && let (Some(token), Some(key)) = (&record.token, &record.key)
+        {
+            let msat = record.amount_msat + record.budget.max_fee_msat - spare_msat;
+            self.gateways.resize(token, &reservation(key), msat)?;
+        }
+        record.spare_msat = spare_msat;
+        Ok(())
+    }
+
+    /// Waits until a payment needs a step, now or later. Most need none after the first.
+    pub(super) async fn any_scheduled(&self) {
+        let any = || self.entries().values().any(|entry| entry.is_inherited || entry.due.is_some());
+        while !any() {
+            self.scheduled.notified().await;
+        }
+    }
+
+    /// The payments that need a step, oldest first.
+    pub fn due(&self, now: Instant) -> Vec<[u8; 32]> {
+        let entries = self.entries();
+        let due = entries.iter().filter(|(_, entry)| entry.is_inherited || entry.due.is_some_and(|due| due <= now));
+        let mut due: Vec<_> = due.map(|(id, entry)| (entry.record.since, *id)).collect();
+        due.sort_unstable();
+        due.into_iter().map(|(_, id)| id).collect()
+    }
+
+    pub(super) fn accepted_hashes(&self) -> HashSet<[u8; 32]> {
+        self.entries().iter().filter_map(|(id, it)| it.record.hash(*id)).collect()
+    }
+
+    /// Returns when the oldest pending payment began, in Unix time. An accepted loss erases these times.
+    pub fn oldest_s(&self) -> Option<u64> {
+        self.entries().values().map(|it| it.record.since.as_secs()).filter(|since_s| *since_s > 0).min()
+    }
+
+    pub(super) fn records(&self) -> Vec<([u8; 32], Record)> {
+        self.entries().iter().map(|(id, it)| (*id, it.record.clone())).collect()
+    }
+
+    /// Returns the highest [`Record::attempt`] that has failed without an idempotency key.
+    pub(super) fn newest_keyless_failure(&self) -> Result<u64, stored::Damaged> {
+        Ok(stored::read(&self.kv, KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, stored::be_u64)?.unwrap_or(0))
+    }
+
+    pub(super) fn asks_for_invoice(&self, of: &str) -> bool {
+        self.entries().values().any(|it| matches!(&it.record.job, Job::RequestInvoice { offer, .. } if offer == of))
+    }
+
+    /// LDK knows a payment until its last HTLC is gone, whatever its outcome.
+    pub fn is_in_ldk(&self, id: &[u8; 32]) -> bool {
+        self.manager.list_recent_payments().iter().any(|payment| id_of(payment) == *id)
+    }
+
+    /// Makes the invoice of an offer or a refund the payment's job. The signers have approved its hash.
+    pub fn invoiced(&self, locked: &CommitLock<'_>, id: [u8; 32], hash: [u8; 32], route: &RouteParameters) {
+        let job = Job::Send(Transfer::new(hash, &RecipientOnionFields::spontaneous_empty(), route));
+        let (stage, amount_msat) = (Stage::Approved, route.final_value_msat);
+        let entry = match self.get(&id) {
+            Some(entry) => {
+                Entry { record: Record { job, stage, amount_msat, since: since_epoch(), ..entry.record }, ..entry }
+            }
+            // Release d57b3a5 has asked for the invoice.
+            None => {
+                let max_fee_msat = route.max_total_routing_fee_msat.unwrap_or(default_max_fee_msat(amount_msat));
+                Entry::new(Record::new(job, stage, amount_msat, Budget { max_fee_msat, timeout: DEFAULT_RETRY_FOR }))
+            }
+        };
+        self.wake(locked, id, entry);
+    }
+
+    /// Notes why the signers have refused the invoice of an offer or a refund. LDK's failure will not say it.
+    pub fn invoice_refused(&self, locked: &CommitLock<'_>, id: [u8; 32], error: &Error) {
+        let awaits_invoice = |entry: &Entry| matches!(entry.record.job, Job::RequestInvoice { .. } | Job::AwaitInvoice);
+        if let Some(mut entry) = self.get(&id).filter(awaits_invoice) {
+            entry.record.refusal = stored_refusal(error);
+            self.put(locked, id, entry);
+        }
+    }
+
+    /// Notes the failure of an HTLC. After a restart, LDK can report one again that the record no longer has.
+    pub fn part_failed(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        ldk_id: PaymentId,
+        path: &Path,
+        is_rejected: bool,
+    ) {
+        let Some(mut entry) = self.get(&id) else { return };
+        if let Some(at) = entry.record.parts.iter().position(|part| part.ldk_id == ldk_id.0 && part.path == *path) {
+            entry.record.parts.remove(at);
+            if is_rejected {
+                entry.record.failure = Some(FailureReason::Rejected.word());
+            }
+            self.wake(locked, id, entry);
+        }
+    }
+
+    /// LDK has no HTLC left under one of the payment's ids.
+    pub fn all_failed(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        ldk_id: PaymentId,
+        hash: Option<[u8; 32]>,
+        failure: FailureReason,
+    ) {
+        let Some(mut entry) = self.get(&id) else {
+            if ldk_id.0 == id {
+                self.fail(locked, id, hash, failure);
+            }
+            return;
+        };
+        let record = &mut entry.record;
+        // After a restart, LDK can report the failure of an earlier attempt again.
+        let is_known = ldk_id.0 == id || record.parts.iter().any(|part| part.ldk_id == ldk_id.0);
+        if !is_known || record.stage != Stage::Begun || self.is_in_ldk(&ldk_id.0) {
+            return;
+        }
+        record.parts.retain(|part| part.ldk_id != ldk_id.0);
+        if !matches!((&record.job, failure), (Job::Send(_), FailureReason::NoRoute | FailureReason::Timeout)) {
+            record.failure.get_or_insert_with(|| failure.word());
+        }
+        match record.verdict() {
+            Some(reason) if record.parts.is_empty() && ldk_id.0 == id && !self.gateways.restore.is_listening() => {
+                self.fail(locked, id, hash, reason)
+            }
+            _ => self.wake(locked, id, entry),
+        }
+    }
+
+    /// Returns the payment whose part the probe has tried out, if any.
+    pub fn probe_ended(&self, locked: &CommitLock<'_>, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
+        let id = self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)?;
+        let mut entry = self.get(&id)?;
+        if has_failed {
+            entry.record.stage = Stage::Begun;
+        }
+        self.wake(locked, id, entry);
+        Some(id)
+    }
+
+    fn wake(&self, locked: &CommitLock<'_>, id: [u8; 32], entry: Entry) {
+        self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
+        self.woken.notify_one();
+    }
+
+    /// Ends a payment of which LDK has no HTLC, unless lost commits may have paid it.
+    pub fn fail(&self, locked: &CommitLock<'_>, id: [u8; 32], hash: Option<[u8; 32]>, reason: FailureReason) {
+        self.fail_with(locked, id, hash, reason, None);
+    }
+
+    pub fn fail_with(
+        &self,
+        locked: &CommitLock<'_>,
+        id: [u8; 32],
+        hash: Option<[u8; 32]>,
+        reason: FailureReason,
+        error: Option<&Error>,
+    ) {
+        if let Some(entry) = self.get(&id)
+            && (entry.record.may_be_paid || self.gateways.restore.may_be_behind())
+        {
+            tracing::warn!(payment_id = hex::encode(id), "a payment stays pending: the database has lost its outcome");
+            return self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
+        }
+        tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
+        self.metrics.failed();
+        self.gateways.note_failure(id);
+        let mut obstacle = error.and_then(stored_refusal);
+        if let Some(entry) = self.get(&id) {
+            self.note_failed_job(id, &entry.record, reason);
+            let newest = || self.newest_keyless_failure().inspect_err(stored::Damaged::log).unwrap_or(0);
+            if entry.record.key.is_none() && entry.record.attempt > newest() {
+                self.kv.stage(KEYLESS_FAILURE.0, KEYLESS_FAILURE.1, entry.record.attempt.to_be_bytes().to_vec());
+            }
+            obstacle = obstacle.or(entry.record.refusal);
+            if reason == FailureReason::NoInvoice && matches!(entry.record.job, Job::RequestInvoice { .. }) {
+                obstacle.get_or_insert_with(|| serde_json::Value::from(NO_INVOICE).to_string());
+            }
+        }
+        // The store keeps the kind with which the payment began.
+        let row = PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Failed);
+        self.end(locked, PaymentChange { payment_hash: hash, failure: Some(reason.word()), obstacle, ..row });
+    }
+
+    /// Writes the final row of a payment. One that an earlier release has begun has no record.
+    pub fn end(&self, locked: &CommitLock<'_>, mut row: PaymentChange) {
+        let (id, mut hash) = (row.payment_id, row.payment_hash);
+        self.end_shares(locked, id, row.status);
+        let obstacle = self.router.pathfinder().finish(PaymentId(id)).filter(|_| row.status == PaymentStatus::Failed);
+        row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());
+        if let Some(Record { job, amount_msat, budget, token, key, probe, .. }) = self.forget(locked, &id) {
+            if let Some(probe) = probe {
+                self.ended.add(probe_results::payment_hash(&PaymentId(probe)).0, None);
+            }
+            let cost_msat = match row.status {
+                PaymentStatus::Succeeded => amount_msat + row.fee_msat.unwrap_or(budget.max_fee_msat),
+                _ => 0,
+            };
+            self.gateways.charge(token.as_deref(), &reservation(&key.unwrap_or_default()), cost_msat);
+            if let Job::Send(transfer) = job {
+                hash = Some(transfer.hash);
+            }
+        }
+        if let Some(hash) = hash {
+            self.ended.add(hash, row.preimage);
+            if row.preimage.is_none() {
+                self.ended.has_failed(hash);
+            }
+        }
+        match row.status {
+            // The peer's `commitment_signed` follows the preimage.
+            PaymentStatus::Succeeded => self.queue.effect_soon(Effect::Payment(row)),
+            _ => self.queue.effect(Effect::Payment(row)),
+        }
+        self.outcomes.notify(locked, &id, &self.queue);
+    }
+
+    pub fn forget(&self, _: &CommitLock<'_>, id: &[u8; 32]) -> Option<Record> {
+        self.kv.stage_delete(NAMESPACE, &hex::encode(id));
+        self.entries().remove(id).map(|entry| entry.record)
+    }
+
+    /// Lets no payment begin another round. Commits that the database has lost may have paid it, or have failed it.
+    ///
+    /// Only an HTLC in a channel that has not moved on proves that its payment was still open, and will bring its outcome.
+    pub fn expire_all(&self, locked: &CommitLock<'_>) {
+        let mut channels = self.manager.list_channels();
+        channels.retain(|channel| !self.gateways.restore.has_moved_on(&channel.channel_id));
+        let htlcs = channels.iter().flat_map(|channel| &channel.pending_outbound_htlcs);
+        // An HTLC without an id is in no commitment yet.
+        let open: HashSet<_> = htlcs.filter(|htlc| htlc.htlc_id.is_some()).map(|htlc| htlc.payment_hash.0).collect();
+        let entries = self.entries().clone();
+        for (id, mut entry) in entries {
+            let hash = if let Job::Send(transfer) = &entry.record.job { transfer.hash } else { id };
+            entry.record.may_be_paid |= !open.contains(&hash);
+            if entry.record.may_be_paid {
+                entry.due = Some(Instant::now());
+            }
+            entry.record.since = Duration::ZERO;
+            self.put(locked, id, entry);
+        }
+    }
+
+    fn entries(&self) -> MutexGuard<'_, HashMap<[u8; 32], Entry>> {
+        // Each change is a single insert or remove.
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The name of a payment in its token's budget.
+pub fn reservation(key: &str) -> String {
+    format!("payment {key}")
+}
+
+fn id_of(payment: &RecentPaymentDetails) -> [u8; 32] {
+    use RecentPaymentDetails::{Abandoned, AwaitingInvoice, Fulfilled, Pending};
+    match payment {
+        AwaitingInvoice { payment_id }
+        | Pending { payment_id, .. }
+        | Fulfilled { payment_id, .. }
+        | Abandoned { payment_id, .. } => payment_id.0,
+    }
+}
+
+/// A refusal as the obstacle of a row: a JSON string, where the router's obstacles are objects.
+pub fn stored_refusal(error: &Error) -> Option<String> {
+    matches!(error, Error::Refused { .. } | Error::Misuse { .. })
+        .then(|| serde_json::Value::String(error.to_string()).to_string())
+}
