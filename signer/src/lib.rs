@@ -26,8 +26,6 @@ pub mod error;
 pub mod guard;
 pub mod harden;
 pub mod health;
-#[cfg(test)]
-mod hostile;
 pub mod keys;
 pub mod memory;
 pub mod private_file;

@@ -4,6 +4,8 @@
 
 #![expect(unexpected_cfgs, reason = "deploy/local/scripts/fuzz-rustc.sh sets `fuzzing`")]
 
+pub mod hostile;
+
 /// `set_up` returns samples of input, and the target, which panics if it sees a fault. Each run must start from the same
 /// state.
 #[cfg(not(fuzzing))]

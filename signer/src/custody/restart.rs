@@ -12,7 +12,7 @@ use bitcoin::{
 use holdfast_proto::tls::Credentials;
 
 use super::{Custody, CustodyConfig, file};
-use crate::{config::SignerConfig, error::CustodyError, memory::on_clean_stack, private_file};
+use crate::{error::CustodyError, memory::on_clean_stack, private_file};
 
 pub struct Restart {
     config: CustodyConfig,
@@ -30,9 +30,12 @@ struct Worked {
 }
 
 impl Restart {
-    /// Call it when the backend has just been opened.
+    /// Call it when the backend has just been opened. `tls` has the certificate, its key and the authority's.
     pub fn of(
-        SignerConfig { custody: config, network, data_dir, tls, .. }: &SignerConfig,
+        config: &CustodyConfig,
+        network: Network,
+        data_dir: &Path,
+        tls: [&PathBuf; 3],
     ) -> Result<Self, CustodyError> {
         let sealed = (data_dir.join("seed.sealed"), "sealed seed");
         let untried = match config {
@@ -43,12 +46,7 @@ impl Restart {
         let note =
             |(path, what): (PathBuf, _)| Ok::<_, CustodyError>(Worked { digest: digest(&path, what)?, path, what });
         let files = untried.into_iter().map(note).collect::<Result<_, _>>()?;
-        Ok(Self {
-            config: config.clone(),
-            network: *network,
-            files,
-            tls: [&tls.certificate, &tls.key, &tls.ca].map(Clone::clone),
-        })
+        Ok(Self { config: config.clone(), network, files, tls: tls.map(Clone::clone) })
     }
 
     /// Whether [`Self::rehearse`] decrypts the seed.

@@ -24,11 +24,11 @@ use lightning::{
 use super::bid::Bid;
 use crate::{
     keys::{ChannelKeys, NodeKeys, secp},
+    rescue::recorded_parameters,
     rules::{
         channel::{Bytes, ChannelState, Funding},
         ledger::{Listed, Place, Side},
     },
-    service::recorded_parameters,
 };
 
 /// A channel with a single funding output.

@@ -21,6 +21,7 @@ mod claims;
 mod coins;
 mod deadlines;
 mod outlook;
+mod parameters;
 mod publish;
 mod rehearsal;
 pub mod reserve;
@@ -38,6 +39,7 @@ pub use self::{
     bid::estimate,
     blocks::Chain,
     outlook::{Outlook, Task},
+    parameters::recorded_parameters,
     round::Outcome,
 };
 use crate::{bitcoind::Bitcoind, guard::Guard, keys::NodeKeys, rules::RulesConfig};

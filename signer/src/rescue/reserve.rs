@@ -17,11 +17,11 @@ use super::{
 use crate::{
     bitcoind::Bitcoind,
     keys::Reserve,
+    rescue::recorded_parameters,
     rules::{
         bound::watch::{COMMITMENT, HTLC_OUTPUT},
         channel::ChannelState,
     },
-    service::recorded_parameters,
 };
 
 /// The reserve should last through a spike to this rate.

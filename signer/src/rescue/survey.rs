@@ -23,13 +23,13 @@ use super::{
 use crate::{
     bitcoind::Tip,
     keys::funding_output,
+    rescue::recorded_parameters,
     rules::{
         bound::penalties,
         channel::ChannelState,
         ledger::{Place, Side},
         spending::Books,
     },
-    service::recorded_parameters,
 };
 
 /// The most blocks between a close and the last sweep of a leader: those of a payment, and `to_self_delay`.

@@ -5,13 +5,13 @@ use std::{
     sync::{Arc, PoisonError, RwLock},
 };
 
-use bitcoin::{Txid, hashes::Hash, secp256k1::PublicKey};
-use holdfast_proto::{error::Error, lightning::parameters_to_ldk, signer::v1};
+use bitcoin::{hashes::Hash, secp256k1::PublicKey};
+use holdfast_proto::error::Error;
 use lightning::{chain::transaction::OutPoint, ln::chan_utils::ChannelTransactionParameters};
-use prost::Message;
 
 use crate::{
     keys::{ChannelKeys, NodeKeys},
+    rescue::recorded_parameters,
     rules::channel::{Bytes, ChannelState, Funding, FundingOutpoint, Point},
 };
 
@@ -64,14 +64,6 @@ impl Channel {
             kept.push(parameters);
         }
     }
-}
-
-/// The parameters that were registered with a funding output.
-pub(crate) fn recorded_parameters(funding: &Funding) -> Result<ChannelTransactionParameters, Error> {
-    let wire = v1::ChannelParameters::decode(funding.parameters.encoded.as_slice())
-        .map_err(|error| Error::Internal(format!("recorded parameters: {error}")))?;
-    let FundingOutpoint { txid, vout } = funding.outpoint;
-    parameters_to_ldk("parameters", &wire, OutPoint { txid: Txid::from_byte_array(txid.0), index: vout })
 }
 
 /// An outpoint as the guard records it.

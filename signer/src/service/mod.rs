@@ -44,7 +44,6 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::channels::recorded_parameters;
 pub use self::{
     archiving::keep_archiving,
     precautions::follow_precautions,

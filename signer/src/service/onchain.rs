@@ -9,10 +9,11 @@ use holdfast_proto::{
 };
 use lightning::ln::chan_utils::get_countersigner_payment_script;
 
-use super::{channels::recorded_parameters, signer::SignerCore};
+use super::signer::SignerCore;
 use crate::{
     guard::Draft,
     keys::{ANCHOR, Branches, funding_output, spent_output},
+    rescue::recorded_parameters,
     rules::{
         Refusal,
         chain::Payees,

@@ -11,10 +11,11 @@ use holdfast_proto::{
 };
 use subtle::ConstantTimeEq;
 
-use super::{channels::recorded_parameters, signer::SignerCore};
+use super::signer::SignerCore;
 use crate::{
     guard::{Draft, Entry, Subject},
     keys::commitment_number,
+    rescue::recorded_parameters,
     rules::{
         chain::Progress,
         channel::Bytes,

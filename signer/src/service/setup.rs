@@ -11,7 +11,8 @@ use crate::{clock, config::SignerConfig, custody::Restart, error::CustodyError, 
 
 impl SignerCore {
     pub fn with_setup(mut self, config: &SignerConfig, confined: &Confined) -> Result<Self, CustodyError> {
-        let restart = Restart::of(config)?;
+        let tls = [&config.tls.certificate, &config.tls.key, &config.tls.ca];
+        let restart = Restart::of(&config.custody, config.network, &config.data_dir, tls)?;
         let rehearsal = Rehearsal::new(if restart.is_complete() { "custody" } else { "aws-custody" }, CUSTODY);
         // This start has just opened the seed.
         rehearsal.end(Instant::now(), Ok(true));

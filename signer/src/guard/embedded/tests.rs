@@ -2,18 +2,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use holdfast_fuzz::hostile::patch;
 use proptest::{
     collection::vec,
     test_runner::{Config, TestRunner},
 };
 
 use super::*;
-use crate::{
-    guard::{
-        Guard,
-        tests::{ID, guard, register, rule, sign},
-    },
-    hostile::patch,
+use crate::guard::{
+    Guard,
+    tests::{ID, guard, register, rule, sign},
 };
 
 /// Files as Linux keeps them: programs see the page cache. A failed flush discards its changes, and a later flush does not

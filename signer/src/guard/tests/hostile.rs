@@ -1,5 +1,6 @@
 //! Changes stored records at random. No signer may panic when it reads them.
 
+use holdfast_fuzz::hostile::patch;
 use proptest::{
     collection::vec,
     prelude::*,
@@ -9,15 +10,12 @@ use proptest::{
 use serde::{Serialize, Serializer, ser::SerializeTuple};
 
 use super::*;
-use crate::{
-    hostile::patch,
-    rules::{
-        allowance::Spending,
-        chain::ChainView,
-        ledger::{Listed, Place, Side},
-        orders::{self, Order, Purpose},
-        spending::Books,
-    },
+use crate::rules::{
+    allowance::Spending,
+    chain::ChainView,
+    ledger::{Listed, Place, Side},
+    orders::{self, Order, Purpose},
+    spending::Books,
 };
 
 /// What a sealed record has before and after its content.

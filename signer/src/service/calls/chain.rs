@@ -12,6 +12,7 @@ use super::close::pays;
 use crate::{
     guard::Draft,
     keys::htlc_scripts,
+    rescue::recorded_parameters,
     rules::{
         bound::revoked,
         chain::{Block, Scripts},
@@ -22,7 +23,6 @@ use crate::{
         spending::{Books, lapsed::Covers, life::onchain},
     },
     service::{
-        channels::recorded_parameters,
         sequence::{Call, Decision, Parsed},
         signer::SignerCore,
     },

@@ -17,6 +17,7 @@ use super::wallet::check_weight;
 use crate::{
     guard::Draft,
     keys::{HolderHtlc, Secret, funding_output},
+    rescue::recorded_parameters,
     rules::{
         Refusal,
         bound::penalties,
@@ -31,7 +32,7 @@ use crate::{
         wallet::{Fee, Urgency},
     },
     service::{
-        channels::{recorded_outpoint, recorded_parameters, recorded_point},
+        channels::{recorded_outpoint, recorded_point},
         sequence::{Call, Decision, Parsed},
     },
 };

@@ -12,6 +12,7 @@ use bitcoin::{
     constants::{ChainHash, genesis_block},
     transaction::Version,
 };
+use holdfast_fuzz::hostile::edit;
 use holdfast_proto::lightning::parse;
 use lightning::{
     ln::{chan_utils::build_htlc_transaction, msgs::UnsignedChannelAnnouncement},
@@ -39,10 +40,7 @@ use super::{
     refusals::{invoice, unsigned},
     *,
 };
-use crate::{
-    hostile::edit,
-    rules::{chain::ChainView, channel::ChannelState, node::NodeState, quorum, spending::Books},
-};
+use crate::rules::{chain::ChainView, channel::ChannelState, node::NodeState, quorum, spending::Books};
 
 #[test]
 fn no_request_makes_the_signer_panic() {
