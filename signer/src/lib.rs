@@ -24,7 +24,6 @@ pub mod config;
 pub mod custody;
 pub mod error;
 pub mod guard;
-pub mod harden;
 pub mod health;
 pub mod keys;
 pub mod memory;
@@ -34,4 +33,5 @@ pub mod sealed;
 pub mod seed;
 pub mod service;
 
+pub use holdfast_signer_harden as harden;
 pub use holdfast_signer_rules as rules;

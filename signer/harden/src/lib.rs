@@ -31,6 +31,8 @@
 //!   [`Allowed`];
 //! - [`ConfinedFiles`]: notices when the confinement no longer covers a file;
 //! - [`stop`]: keeps a signal from ending the process while it writes to a token.
+//!
+//! A restriction is never lifted. This crate uses no other crate of the signer.
 
 mod allowed;
 mod confine;
