@@ -22,11 +22,8 @@ pub mod bitcoind;
 mod clock;
 pub mod config;
 pub mod custody;
-pub mod error;
 pub mod guard;
 pub mod health;
-pub mod keys;
-pub mod memory;
 pub mod private_file;
 pub mod rescue;
 pub mod sealed;
@@ -34,4 +31,5 @@ pub mod seed;
 pub mod service;
 
 pub use holdfast_signer_harden as harden;
+pub use holdfast_signer_keys::{self as keys, error, memory};
 pub use holdfast_signer_rules as rules;

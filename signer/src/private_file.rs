@@ -215,7 +215,7 @@ mod tests {
     fn a_secret_is_read_into_locked_memory() {
         let (_directory, path) = file(b"1234\n", 0o600);
         let secret = read_line(&path, "passphrase file").unwrap();
-        crate::memory::tests::is_guarded(secret.as_str().as_ptr() as usize);
+        crate::memory::testing::is_guarded(secret.as_str().as_ptr() as usize);
         assert_eq!(format!("{secret:?}"), "SecretText(LockedBytes)");
     }
 

@@ -8,10 +8,10 @@ use bitcoin::{
 };
 
 use super::*;
-use crate::keys::Branches;
+use crate::Branches;
 
 /// Derives a key, its origin and its script from the watch-only descriptor alone, as the replica's wallet does.
-pub(crate) fn address(descriptor: &str, index: u32) -> (PublicKey, bitcoin::bip32::KeySource, ScriptBuf) {
+pub fn address(descriptor: &str, index: u32) -> (PublicKey, bitcoin::bip32::KeySource, ScriptBuf) {
     let inner = descriptor.strip_prefix("wpkh([").unwrap().strip_suffix("/*)").unwrap();
     let (origin, rest) = inner.split_once(']').unwrap();
     let (fingerprint, path) = origin.split_once('/').unwrap();

@@ -3,6 +3,6 @@
 use bitcoin::secp256k1::{All, Secp256k1};
 
 /// The one context of the process.
-pub(crate) fn secp() -> &'static Secp256k1<All> {
+pub fn secp() -> &'static Secp256k1<All> {
     secp256k1::SECP256K1
 }

@@ -8,11 +8,15 @@
 //! - [`seed`]: the seed, and fresh randomness; [`secret`]: keys that erase themselves;
 //! - [`identity`]: the node key, wherever it is; [`derive`]: all keys of a node; [`base`]: the secrets of one channel;
 //! - [`channel`], [`spendable`], [`strays`], [`wallet`], [`reserve`]: signing; [`verify`]: the counterparty's signatures.
+//!
+//! [`memory`] keeps secrets in locked pages. This crate decides nothing and does no IO. It uses no other crate of the signer.
 
 mod base;
 mod channel;
 mod derive;
+pub mod error;
 mod identity;
+pub mod memory;
 mod own_scripts;
 mod reserve;
 mod secp;
@@ -25,7 +29,7 @@ mod verify;
 mod wallet;
 
 #[cfg(test)]
-pub(crate) mod tests;
+pub mod tests;
 
 pub use self::{
     channel::{ANCHOR, ChannelKeys, HolderHtlc, SecondLevel, commitment_number, funding_output, htlc_scripts},
@@ -39,4 +43,4 @@ pub use self::{
     verify::{CommitmentSignatures, verify_holder_commitment},
     wallet::{Wallet, spent_output},
 };
-pub(crate) use self::{identity::prove, secp::secp, seed::random};
+pub use self::{identity::prove, secp::secp, seed::random};

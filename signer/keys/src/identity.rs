@@ -69,7 +69,7 @@ impl NodeIdentity for SeedIdentity {
 }
 
 /// Signs a random digest and does an ECDH with a fresh key, and checks both results against the identity's public key.
-pub(crate) fn prove(identity: &dyn NodeIdentity) -> Result<(), CustodyError> {
+pub fn prove(identity: &dyn NodeIdentity) -> Result<(), CustodyError> {
     let node_id = identity.public_key();
     let digest: Zeroizing<[u8; 32]> = random()?;
     let signature = identity.sign(&digest)?;

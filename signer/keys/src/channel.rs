@@ -1,7 +1,7 @@
 //! A channel's keys, and every signature that LDK can request with them.
 //!
 //! Each function builds what its signature commits to from the channel's parameters, and the whole transaction if
-//! possible. The [`rules`](crate::rules) have decided beforehand that the signature is allowed.
+//! possible. The signer's rules have decided beforehand that the signature is allowed.
 
 use std::{cell::LazyCell, sync::Arc};
 

@@ -15,7 +15,7 @@ pub fn same_seed(a: &Seed, b: &Seed) -> bool {
 }
 
 /// Bytes from the kernel's random generator.
-pub(crate) fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, CustodyError> {
+pub fn random<const N: usize>() -> Result<Zeroizing<[u8; N]>, CustodyError> {
     let mut bytes = Zeroizing::new([0; N]);
     getrandom::fill(bytes.as_mut_slice())
         .map_err(|e| CustodyError::Unavailable(format!("the kernel's random generator: {e}")))?;

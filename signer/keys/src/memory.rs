@@ -121,13 +121,9 @@ fn overwrite() {
     black_box(&area);
 }
 
-#[cfg(test)]
-pub(crate) mod tests {
-    use std::{fs, process::Command};
-
-    use rustix::process::{Rlimit, setrlimit};
-
-    use super::*;
+#[cfg(any(test, feature = "testing"))]
+pub mod testing {
+    use std::fs;
 
     /// The lines of /proc/self/smaps about the mapping that holds `address`.
     fn mapping_of(address: usize) -> String {
@@ -141,6 +137,32 @@ pub(crate) mod tests {
         let rest = lines.take_while(|line| begins(line).is_none());
         rest.fold(first, |all, line| all + "\n" + line)
     }
+
+    /// Panics unless the page at `address` is locked, read-only, absent from dumps, and between guard pages.
+    pub fn is_guarded(address: usize) {
+        let page = 4096;
+        let mapping = mapping_of(address);
+        let field = |name: &str| mapping.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned();
+        let flags = field("VmFlags:");
+        for flag in ["lo", "dd"] {
+            assert!(flags.split(' ').any(|f| f == flag), "no {flag} in {mapping}");
+        }
+        assert_ne!(field("Locked:"), "0 kB");
+        assert!(mapping.lines().next().unwrap().contains(" r--p "), "{mapping}");
+        for neighbour in [address / page * page - 1, address / page * page + page] {
+            let mapping = mapping_of(neighbour);
+            assert!(mapping.lines().next().unwrap().contains(" ---p "), "no guard: {mapping}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::Command;
+
+    use rustix::process::{Rlimit, setrlimit};
+
+    use super::{testing::is_guarded, *};
 
     #[test]
     fn pages_are_locked_undumpable_read_only_and_guarded() {
@@ -156,22 +178,6 @@ pub(crate) mod tests {
         assert_eq!(*read, *b"12345");
         is_guarded(read.as_ptr() as usize);
         assert!(LockedBytes::new::<MemoryError>(0, |_| Ok(0)).unwrap().is_empty());
-    }
-
-    pub(crate) fn is_guarded(address: usize) {
-        let page = 4096;
-        let mapping = mapping_of(address);
-        let field = |name: &str| mapping.lines().find_map(|line| line.strip_prefix(name)).unwrap().trim().to_owned();
-        let flags = field("VmFlags:");
-        for flag in ["lo", "dd"] {
-            assert!(flags.split(' ').any(|f| f == flag), "no {flag} in {mapping}");
-        }
-        assert_ne!(field("Locked:"), "0 kB");
-        assert!(mapping.lines().next().unwrap().contains(" r--p "), "{mapping}");
-        for neighbour in [address / page * page - 1, address / page * page + page] {
-            let mapping = mapping_of(neighbour);
-            assert!(mapping.lines().next().unwrap().contains(" ---p "), "no guard: {mapping}");
-        }
     }
 
     /// Runs in a child process, under a limit of one page.
