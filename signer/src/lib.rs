@@ -19,15 +19,14 @@
 //! monitoring.
 
 pub mod bitcoind;
-mod clock;
 pub mod config;
-pub mod guard;
 pub mod health;
 pub mod rescue;
 pub mod sealed;
 pub mod service;
 
 pub use holdfast_signer_custody::{self as custody, private_file, seed};
+pub use holdfast_signer_guard::{self as guard, clock};
 pub use holdfast_signer_harden as harden;
 pub use holdfast_signer_keys::{self as keys, error, memory};
 pub use holdfast_signer_rules as rules;
