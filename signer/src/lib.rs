@@ -18,10 +18,8 @@
 //! All of them may use [`memory`] and [`private_file`], which protect secrets, and [`error`]. [`health`] serves
 //! monitoring.
 
-pub mod bitcoind;
 pub mod config;
 pub mod health;
-pub mod rescue;
 pub mod sealed;
 pub mod service;
 
@@ -30,3 +28,4 @@ pub use holdfast_signer_guard::{self as guard, clock};
 pub use holdfast_signer_harden as harden;
 pub use holdfast_signer_keys::{self as keys, error, memory};
 pub use holdfast_signer_rules as rules;
+pub use holdfast_signer_watchtower::{self as rescue, bitcoind};

@@ -12,7 +12,7 @@ use lightning::{chain::transaction::OutPoint, ln::chan_utils::ChannelTransaction
 use crate::{
     keys::{ChannelKeys, NodeKeys},
     rescue::recorded_parameters,
-    rules::channel::{Bytes, ChannelState, Funding, FundingOutpoint, Point},
+    rules::channel::{Bytes, ChannelState, FundingOutpoint, Point},
 };
 
 /// The most channels in the cache. A node with more of them works, but slower.

@@ -4,7 +4,7 @@
 //! Both are the product's own code. They ask a bitcoind in memory, which checks scripts, lock times, dust and fees.
 
 #[allow(dead_code, reason = "shared with the tests of the rescue, which use more of it")]
-#[path = "../../../src/rescue/tests/world.rs"]
+#[path = "../../../watchtower/src/tests/world.rs"]
 pub mod bitcoind;
 
 use std::sync::{Arc, Mutex, MutexGuard};

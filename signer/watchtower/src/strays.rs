@@ -10,19 +10,17 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::error::Error;
+use holdfast_signer_keys::{NodeKeys, StrayKey};
+use holdfast_signer_rules::{
+    RulesConfig,
+    bound::bids::{Fee, Input, Spend},
+};
 
 use super::{
     Outcome,
     bid::{Bid, fee},
 };
-use crate::{
-    bitcoind::{Bitcoind, Sent},
-    keys::{NodeKeys, StrayKey},
-    rules::{
-        RulesConfig,
-        bound::bids::{Fee, Input, Spend},
-    },
-};
+use crate::bitcoind::{Bitcoind, Sent};
 
 /// The seed's confirmed coins outside the wallet.
 pub struct Strays {

@@ -11,6 +11,13 @@ use std::{
 
 use bitcoin::{FeeRate, OutPoint, ScriptBuf, TxIn, TxOut, Txid, WScriptHash, hashes::Hash};
 use holdfast_proto::{error::Error, lightning::CommitmentNumber};
+use holdfast_signer_keys::funding_output;
+use holdfast_signer_rules::{
+    bound::penalties,
+    channel::ChannelState,
+    ledger::{Place, Side},
+    spending::Books,
+};
 
 use super::{
     Rescue, Scope,
@@ -20,17 +27,7 @@ use super::{
     outlook::Outlook,
     reserve,
 };
-use crate::{
-    bitcoind::Tip,
-    keys::funding_output,
-    rescue::recorded_parameters,
-    rules::{
-        bound::penalties,
-        channel::ChannelState,
-        ledger::{Place, Side},
-        spending::Books,
-    },
-};
+use crate::{bitcoind::Tip, recorded_parameters};
 
 /// The most blocks between a close and the last sweep of a leader: those of a payment, and `to_self_delay`.
 const SETTLED: u32 = 3 * 2016;

@@ -2,10 +2,9 @@
 
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{error::Error, lightning::parameters_to_ldk, signer::v1};
+use holdfast_signer_rules::channel::{Funding, FundingOutpoint};
 use lightning::{chain::transaction::OutPoint, ln::chan_utils::ChannelTransactionParameters};
 use prost::Message;
-
-use crate::rules::channel::{Funding, FundingOutpoint};
 
 /// The parameters that were registered with a funding output.
 pub fn recorded_parameters(funding: &Funding) -> Result<ChannelTransactionParameters, Error> {

@@ -3,16 +3,14 @@
 //! It does not sign a commitment, which could then never be revoked (P6). Nothing that it builds leaves this module.
 
 use bitcoin::secp256k1::ecdsa::Signature;
+use holdfast_signer_keys::{CommitmentSignatures, verify_holder_commitment};
+use holdfast_signer_rules::channel::ChannelState;
 
 use super::{
     Rescue,
     blocks::{Chain, Mined},
     channel::{Channel, HalfSigned},
     claims::{Key, Preimages, sweep},
-};
-use crate::{
-    keys::{CommitmentSignatures, verify_holder_commitment},
-    rules::channel::ChannelState,
 };
 
 impl Rescue<'_> {

@@ -10,6 +10,7 @@ use std::{
 
 use bitcoin::{Amount, FeeRate, OutPoint, Txid, Weight};
 use holdfast_proto::error::Error;
+use holdfast_signer_rules::bound::{Bound, bids::usual_rate};
 
 use super::{
     Rescue, Scope,
@@ -22,10 +23,7 @@ use super::{
     publish::Publisher,
     split::Need,
 };
-use crate::{
-    bitcoind::Rival,
-    rules::bound::{Bound, bids::usual_rate},
-};
+use crate::bitcoind::Rival;
 
 /// What became of a task in one round.
 #[derive(Clone, Debug, PartialEq, Eq)]

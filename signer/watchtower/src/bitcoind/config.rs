@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 
 use holdfast_bitcoind::BitcoindUrl;
+use holdfast_signer_harden::Allowed;
 use serde::Deserialize;
-
-use crate::harden::Allowed;
 
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]

@@ -12,6 +12,11 @@ use holdfast_proto::{
     error::Error,
     lightning::{CommitmentFields, CommitmentNumber},
 };
+use holdfast_signer_keys::{ChannelKeys, NodeKeys, secp};
+use holdfast_signer_rules::{
+    channel::{Bytes, ChannelState, Funding},
+    ledger::{Listed, Place, Side},
+};
 use lightning::{
     ln::chan_utils::{
         ChannelTransactionParameters, CommitmentTransaction, CounterpartyChannelTransactionParameters,
@@ -22,14 +27,7 @@ use lightning::{
 };
 
 use super::bid::Bid;
-use crate::{
-    keys::{ChannelKeys, NodeKeys, secp},
-    rescue::recorded_parameters,
-    rules::{
-        channel::{Bytes, ChannelState, Funding},
-        ledger::{Listed, Place, Side},
-    },
-};
+use crate::recorded_parameters;
 
 /// A channel with a single funding output.
 pub struct Channel {

@@ -13,6 +13,9 @@ use bitcoin::{
     absolute::LockTime, bip32::KeySource, secp256k1::PublicKey, transaction::Version,
 };
 use holdfast_proto::error::Error;
+use holdfast_signer_guard::Subject;
+use holdfast_signer_keys::NodeKeys;
+use holdfast_signer_rules::bound::bids::{Spend, usual_rate};
 
 use super::{
     Rescue, Scope,
@@ -22,12 +25,7 @@ use super::{
     split::{Need, Plan, Shortfall, Split},
     wallet_address,
 };
-use crate::{
-    bitcoind::{Found, Rival, Sent},
-    guard::Subject,
-    keys::NodeKeys,
-    rules::bound::bids::{Spend, usual_rate},
-};
+use crate::bitcoind::{Found, Rival, Sent};
 
 /// Coins that may be spent, and where their change goes.
 pub struct Purse<'a> {

@@ -9,6 +9,13 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::error::Error;
+use holdfast_signer_guard::{Detail, Entry, Subject};
+use holdfast_signer_keys::{ANCHOR, HolderHtlc, Secret};
+use holdfast_signer_rules::{
+    channel::{Bytes, Step, Verdict, decide},
+    ledger::Side,
+    spending::Books,
+};
 use lightning::ln::chan_utils::{
     build_htlc_input_witness, build_htlc_transaction, build_keyed_anchor_input_witness, get_keyed_anchor_redeemscript,
 };
@@ -22,16 +29,7 @@ use super::{
     coins::{Funded, Parent, Purse},
     round::Outcome,
 };
-use crate::{
-    bitcoind::Sent,
-    guard::{Detail, Entry, Subject},
-    keys::{ANCHOR, HolderHtlc, Secret},
-    rules::{
-        channel::{Bytes, Step, Verdict, decide},
-        ledger::Side,
-        spending::Books,
-    },
-};
+use crate::bitcoind::Sent;
 
 pub(super) struct Publisher<'a> {
     pub rescue: &'a Rescue<'a>,

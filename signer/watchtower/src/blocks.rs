@@ -11,12 +11,10 @@ use bitcoin::{
     hashes::{Hash, sha256},
 };
 use holdfast_proto::error::Error;
+use holdfast_signer_rules::channel::{Bytes, Digest};
 
 use super::{claims::Recalled, reserve::Coins};
-use crate::{
-    bitcoind::Bitcoind,
-    rules::channel::{Bytes, Digest},
-};
+use crate::bitcoind::Bitcoind;
 
 /// The relevant parts of the blocks read so far: all from some height on, and single older ones.
 #[derive(Default)]

@@ -216,7 +216,7 @@ fn a_peer_that_takes_one_htlc_in_each_block_delays_no_other_claim() {
 /// With too low an estimate, the close, the split and the claims all have to be replaced until they pay the highest rate.
 #[test]
 fn the_counted_reserve_pays_for_a_split_and_all_claims() {
-    use crate::rules::bound::watch::{CHILD, CLAIM, COIN, COMMITMENT, HTLC_OUTPUT};
+    use holdfast_signer_rules::bound::watch::{CHILD, CLAIM, COIN, COMMITMENT, HTLC_OUTPUT};
     let counted = bid::fee(FeeRate::from_sat_per_vb_u32(100), COMMITMENT + CHILD + COIN + (HTLC_OUTPUT + CLAIM) * 8);
     for (estimate, blocks) in [(100, 3), (10, 15)] {
         let mut node = Node::with_watchtower();

@@ -12,11 +12,14 @@
 //! - [`bid`]: their fees; [`coins`]: pays for those that cannot pay their own; [`reserve`]: the watchtower's coins;
 //! - [`split`]: gives each transaction coins of its own; [`budget`]: has the rules check each fee;
 //! - [`strays`]: finds the coins of closed channels that the guard does not know; [`rehearsal`]: checks a close in advance.
+//!
+//! This crate may use the guard and its dependencies, and asks a [`bitcoind`]. It uses neither custody nor the service.
 
 mod bid;
+pub mod bitcoind;
 mod blocks;
 mod budget;
-pub(crate) mod channel;
+pub mod channel;
 mod claims;
 mod coins;
 mod deadlines;
@@ -34,6 +37,9 @@ mod survey;
 mod tests;
 
 use bitcoin::{Address, CompressedPublicKey, FeeRate, Network, ScriptBuf};
+use holdfast_signer_guard::Guard;
+use holdfast_signer_keys::NodeKeys;
+use holdfast_signer_rules::RulesConfig;
 
 pub use self::{
     bid::estimate,
@@ -42,7 +48,7 @@ pub use self::{
     parameters::recorded_parameters,
     round::Outcome,
 };
-use crate::{bitcoind::Bitcoind, guard::Guard, keys::NodeKeys, rules::RulesConfig};
+use crate::bitcoind::Bitcoind;
 
 /// The context of a rescue. A round is [`Self::look`], then [`Self::carry_out`].
 pub struct Rescue<'a> {

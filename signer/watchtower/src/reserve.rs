@@ -7,6 +7,11 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::error::Error;
+use holdfast_signer_keys::Reserve;
+use holdfast_signer_rules::{
+    bound::watch::{COMMITMENT, HTLC_OUTPUT},
+    channel::ChannelState,
+};
 
 use super::{
     bid::fee,
@@ -14,15 +19,7 @@ use super::{
     deadlines::pending,
     outlook::{CHILD, CLAIM, COIN},
 };
-use crate::{
-    bitcoind::Bitcoind,
-    keys::Reserve,
-    rescue::recorded_parameters,
-    rules::{
-        bound::watch::{COMMITMENT, HTLC_OUTPUT},
-        channel::ChannelState,
-    },
-};
+use crate::{bitcoind::Bitcoind, recorded_parameters};
 
 /// The reserve should last through a spike to this rate.
 pub(super) const SPIKE: FeeRate = FeeRate::from_sat_per_vb_u32(300);

@@ -6,13 +6,11 @@
 
 use bitcoin::{Amount, FeeRate, Network, Weight};
 use holdfast_proto::error::Error;
+use holdfast_signer_rules::RulesConfig;
+pub use holdfast_signer_rules::bound::bids::fee;
 
 use super::highest_feerate;
-pub use crate::rules::bound::bids::fee;
-use crate::{
-    bitcoind::{Bitcoind, Rival},
-    rules::RulesConfig,
-};
+use crate::bitcoind::{Bitcoind, Rival};
 
 /// Bids begin to rise when this many blocks are left.
 const RISING: u32 = 12;

@@ -1,11 +1,15 @@
 //! By which block each claim must confirm, and from which block on the watchtower makes it.
 //!
 //! The watchtower acts [`GRACE`] blocks after an honest leader would, so such a leader comes first. But it punishes
-//! at once, because [the leader has to wait](crate::rules::bound::penalties) for that.
+//! at once, because [the leader has to wait](holdfast_signer_rules::bound::penalties) for that.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::{Amount, FeeRate};
+use holdfast_signer_rules::{
+    channel::{Bytes, ChannelState, Digest},
+    ledger::{DUST_SAT, Listed, Place, Side},
+};
 use lightning::ln::chan_utils::HTLCOutputInCommitment;
 
 use super::{
@@ -14,10 +18,6 @@ use super::{
     channel::Channel,
     claims::{Claim, Key, Preimages},
     outlook::{HTLC, SWEEP},
-};
-use crate::rules::{
-    channel::{Bytes, ChannelState, Digest},
-    ledger::{DUST_SAT, Listed, Place, Side},
 };
 
 const GRACE: u32 = 6;

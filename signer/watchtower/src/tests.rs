@@ -21,6 +21,14 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::lightning::{CommitmentFields, CommitmentNumber, parameters_to_wire};
+use holdfast_signer_guard::{self, EmbeddedStore, GuardStore, StoreError};
+use holdfast_signer_keys::{funding_output, secp};
+use holdfast_signer_rules::{
+    chain::ChainView,
+    channel::{Bytes, ChannelState, Commitment, Endorsement, Funding, FundingOutpoint, Parameters},
+    ledger::{Listed, Money, Place, Side},
+    spending::Books,
+};
 use lightning::{
     chain::transaction::OutPoint as LdkOutPoint,
     ln::chan_utils::{
@@ -35,17 +43,7 @@ use zeroize::Zeroizing;
 
 use self::world::{World, serve};
 use super::*;
-use crate::{
-    bitcoind::BitcoindConfig,
-    guard::{self, EmbeddedStore, GuardStore, StoreError},
-    keys::{funding_output, secp},
-    rules::{
-        chain::ChainView,
-        channel::{Bytes, ChannelState, Commitment, Endorsement, Funding, FundingOutpoint, Parameters},
-        ledger::{Listed, Money, Place, Side},
-        spending::Books,
-    },
-};
+use crate::bitcoind::BitcoindConfig;
 
 const START: u32 = 1000;
 const PREIMAGE: [u8; 32] = [9; 32];
@@ -313,7 +311,7 @@ impl Scene {
         let (_, wire) = parameters_to_wire(&self.parameters).unwrap();
         let outpoint = FundingOutpoint { txid: Bytes(self.id), vout: 1 };
         let mut state = ChannelState::default();
-        state.ledger.changed_on = crate::rules::allowance::day(crate::clock::now_ms());
+        state.ledger.changed_on = holdfast_signer_rules::allowance::day(holdfast_signer_guard::clock::now_ms());
         let point = |number| Bytes(self.point(Side::Counterparty, number).serialize());
         state.counterparty.points = [(0, point(0)), (1, point(1))].into();
         state.counterparty.secrets.add(0, self.peer.release_commitment_secret(ldk(0)).unwrap());

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, fmt, rc::Rc};
 
 use bitcoin::{Amount, FeeRate, OutPoint, Script, TxOut};
+pub(super) use holdfast_signer_rules::bound::watch::{CHILD, CLAIM, COIN, HTLC, SWEEP};
 
 use super::{
     Scope,
@@ -12,7 +13,6 @@ use super::{
     deadlines::{Payments, Stake, Timing},
     reserve::SPIKE,
 };
-pub(super) use crate::rules::bound::watch::{CHILD, CLAIM, COIN, HTLC, SWEEP};
 
 #[derive(Default)]
 pub struct Outlook {
@@ -31,7 +31,7 @@ pub struct Outlook {
     pub reserve_needed: Amount,
     /// By output: the height at which its task was first found due.
     pub(super) due_since: BTreeMap<OutPoint, u32>,
-    pub(crate) is_guard_away: bool,
+    pub is_guard_away: bool,
 }
 
 /// One step of one channel.

@@ -13,6 +13,11 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::lightning::{CommitmentNumber, SpendableOutput};
+use holdfast_signer_keys::{Secret, commitment_number};
+use holdfast_signer_rules::{
+    channel::{Bytes, Digest},
+    ledger::{DUST_SAT, Listed, Place, Side},
+};
 use lightning::{
     chain::transaction::OutPoint as LdkOutPoint,
     ln::chan_utils::{
@@ -25,13 +30,6 @@ use lightning::{
 use super::{
     blocks::{Chain, Mined},
     channel::{Channel, htlc},
-};
-use crate::{
-    keys::{Secret, commitment_number},
-    rules::{
-        channel::{Bytes, Digest},
-        ledger::{DUST_SAT, Listed, Place, Side},
-    },
 };
 
 /// An output that we can spend.

@@ -1,7 +1,16 @@
-//! Describes each transaction to [the rules' check of fees](crate::rules::bound::bids), and publishes only what passes it.
+//! Describes each transaction to [the rules' check of fees](holdfast_signer_rules::bound::bids), and publishes only what passes it.
 
 use bitcoin::{Amount, FeeRate};
 use holdfast_proto::error::Error;
+use holdfast_signer_rules::{
+    bound::{
+        Bound,
+        bids::{Fee, Input, Reservation, Spend, budget_msat, usual_rate},
+        watch::is_in_use,
+    },
+    notes::Tally,
+    spending::budget::noted_msat,
+};
 
 use super::{
     Rescue, Scope,
@@ -11,18 +20,7 @@ use super::{
     coins::Funded,
     outlook::{CHILD, COIN, Outlook},
 };
-use crate::{
-    bitcoind::Sent,
-    rules::{
-        bound::{
-            Bound,
-            bids::{Fee, Input, Reservation, Spend, budget_msat, usual_rate},
-            watch::is_in_use,
-        },
-        notes::Tally,
-        spending::budget::noted_msat,
-    },
-};
+use crate::bitcoind::Sent;
 
 /// The facts that decide what a transaction may pay.
 pub struct Terms {
