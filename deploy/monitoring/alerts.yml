@@ -109,12 +109,21 @@ groups:
         # The other checks have alerts of their own.
         expr: >-
           max by (check) (holdfast_doctor_findings{severity="risk",
-          check!~"certificate|channel-slots|ledger|postgres-copies|quarantine|replica-single|reserve|(replica|front|gateway)-differs"}) > 0
+          check!~"certificate|channel-slots|inbound-liquidity|ledger|postgres-copies|quarantine|replica-single|reserve|(replica|front|gateway)-differs"}) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
           summary: The doctor has found the risk {{ $labels.check }}
           description: Run `holdfast doctor` for the details and the remedy.
+      - alert: HoldfastInboundLiquidityLow
+        # The doctor stays quiet on a node that receives nothing.
+        expr: max by (check) (holdfast_doctor_findings{severity="risk",check="inbound-liquidity"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The channels can receive little more
+          description: Payments to this node fail, and only their payers see it. `holdfast balance` shows how much is left.
+          runbook: docs/how-to/channels.md#get-inbound-liquidity
       - alert: HoldfastSettingsDiffer
         expr: max by (check) (holdfast_doctor_findings{severity="risk",check=~"(replica|front|gateway)-differs"}) > 0
         # Machines differ during every rolling change.

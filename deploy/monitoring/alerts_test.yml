@@ -464,6 +464,18 @@ tests:
           - {labels: '{alertname="HoldfastQuarantine",name="strangers"}', value: 1}
           - {labels: '{alertname="HoldfastChannelSlotsFull",direction="inbound"}', value: 1}
 
+  - name: inbound liquidity that stays used up fires one alert, and a short peak none
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_doctor_findings{instance="a",check="inbound-liquidity",severity="risk"}', values: '1x4 stale _x9 1x40'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{check!="",alertstate="firing"})
+        eval_time: 20m
+        exp_samples: []
+      - expr: count by (alertname) (ALERTS{check!="",alertstate="firing"})
+        eval_time: 50m
+        exp_samples: [{labels: '{alertname="HoldfastInboundLiquidityLow"}', value: 1}]
+
   - name: replicas that keep differing through a takeover fire one alert, and a rolling change or an accepted risk none
     interval: 1m
     input_series:
