@@ -46,7 +46,6 @@ echo 123456 >pin
 prepare_node() { # prepare_node <name> <further settings>
   createdb --host "$folder/db" --username holdfast "$1"
   cat >"$1.toml" <<END
-version = 2
 network = "regtest"
 signers = ["localhost"]
 replicas = ["localhost"]

@@ -30,7 +30,7 @@ impl Preimages {
         }
     }
 
-    /// Returns at once if the signers have no bound, or do not know the call.
+    /// Returns at once if the signers have no bound, which version 0.8 allows.
     async fn while_signers_answer(&self) -> Result<(), Error> {
         let info = self.ask(|signers| signers.get_node_info(v1::GetNodeInfoRequest {})).await?;
         if info.loss.is_none_or(|loss| loss.risk_budget_sat.is_none()) {

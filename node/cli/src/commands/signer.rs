@@ -333,19 +333,19 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_limits_show_the_parts_of_the_worst_day_or_that_an_older_signer_leaves_them_out() {
+    async fn the_limits_show_the_parts_of_the_worst_day() {
         let trust = Trust::new();
-        let older = v1::Loss { bound_sat: Some(11), worst_day_sat: 11, ..Default::default() };
-        let newer = v1::Loss { closing_cost_sat: Some(22), capped_orders_sat: 33, worst_day_sat: 66, ..older };
-        for (loss, expected) in [
-            (newer, "closing cost 22sat capped orders 33sat worst day 66sat"),
-            (older, "worst day 11sat on top of that closing costs and orders"),
-        ] {
-            let endpoint = start(&trust, FakeSigner { loss: Some(loss), ..Default::default() }).await;
-            let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
-            let words: Vec<_> = shown.text.split_whitespace().collect();
-            assert!(words.join(" ").contains(expected), "{}", shown.text);
-        }
+        let loss = v1::Loss {
+            bound_sat: Some(11),
+            closing_cost_sat: Some(22),
+            capped_orders_sat: 33,
+            worst_day_sat: 66,
+            ..Default::default()
+        };
+        let endpoint = start(&trust, FakeSigner { loss: Some(loss), ..Default::default() }).await;
+        let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
+        let words = Vec::from_iter(shown.text.split_whitespace()).join(" ");
+        assert!(words.contains("closing cost 22sat capped orders 33sat worst day 66sat"), "{}", shown.text);
     }
 
     #[tokio::test]
@@ -368,9 +368,8 @@ mod tests {
         };
         for (loss, values) in [
             (Some(v1::Loss { bound_sat: Some(11), ..unbounded }), [11_u64, 22, 33, 55, 44, 66].map(Some)),
+            // A signer of version 0.8 may have no bound.
             (Some(unbounded), [None, None, None, None, None, Some(66)]),
-            // A signer of an earlier release.
-            (None, [None; 6]),
         ] {
             let endpoint = start(&trust, FakeSigner { loss, ..Default::default() }).await;
             let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
