@@ -81,7 +81,7 @@ impl Channels {
     async fn begin_once(self: &Arc<Self>, request: v1::OpenChannelsRequest, key: Option<Key>) -> Result<u128, Error> {
         self.calls.must_run()?;
         let this = self.clone();
-        self.calls.once(key, move |asked| async move { this.begin_opening(request, asked).await }).await
+        self.calls.spend_once(key, move |asked| async move { this.begin_opening(request, asked).await }).await
     }
 
     /// Returns the funding's id once the request is durable.
