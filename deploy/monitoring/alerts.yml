@@ -68,7 +68,7 @@ groups:
             chain{{ else }}Payments pause{{ end }}, and those in flight have
             deadlines.{{ with query "min(holdfast_htlc_nearest_deadline_blocks)" }} The first HTLC expires in {{ . | first | value }}
             blocks.{{ end }}
-          runbook: docs/how-to/doctor.md#when-something-is-unavailable
+          runbook: docs/how-to/monitor.md#when-something-is-unavailable
       - alert: HoldfastBitcoindDown
         expr: holdfast_bitcoind_up == 0
         for: 5m
@@ -83,7 +83,7 @@ groups:
           summary: A commit has waited for {{ $value | humanizeDuration }}
           description: >-
             Postgres or its synchronous standby is unavailable. Payments pause until the commit is durable.
-          runbook: docs/how-to/doctor.md#when-something-is-unavailable
+          runbook: docs/how-to/monitor.md#when-something-is-unavailable
       - alert: HoldfastDatabaseAtRisk
         expr: max(holdfast_database_at_risk) == 1
         for: 5m
@@ -97,7 +97,7 @@ groups:
         annotations:
           summary: Leaders kept crashing, and the node has set aside {{ $labels.name }}
           description: With `all`, no payment passes. Otherwise, only that part waits.
-          runbook: docs/how-to/crashes.md#see-what-was-set-aside
+          runbook: docs/how-to/alerts.md#see-what-is-in-quarantine
       - alert: HoldfastChannelSlotsFull
         expr: max by (direction) (holdfast_htlc_slots_used) >= 0.75
         for: 10m
@@ -132,7 +132,7 @@ groups:
         annotations:
           summary: Machines that must have the same settings do not ({{ $labels.check }})
           description: The node may behave differently after the next failover. `holdfast doctor` names the machines and the settings.
-          runbook: docs/how-to/autoscaling.md#change-a-setting
+          runbook: docs/how-to/high-availability.md#change-a-setting
       - alert: HoldfastCommitsSlow
         # Only for a busy node, because one slow commit of an idle node says nothing.
         expr: >-
@@ -150,7 +150,7 @@ groups:
         annotations:
           summary: No signer is ready
           description: Payments pause, and those in flight have deadlines.
-          runbook: docs/how-to/doctor.md#when-something-is-unavailable
+          runbook: docs/how-to/monitor.md#when-something-is-unavailable
       - alert: HoldfastSignerDown
         expr: up{job="holdfast-signer"} == 0 or holdfast_signer_ready{job="holdfast-signer"} == 0
         for: 5m
@@ -180,7 +180,7 @@ groups:
         annotations:
           summary: The guard of signer {{ $labels.instance }} has lost records
           description: An old copy may have been restored. The signer signs only transactions that recover your own funds.
-          runbook: docs/how-to/recover.md#the-guard-has-lost-records
+          runbook: docs/how-to/recover.md#the-signer-database-has-lost-records
       - alert: HoldfastJournalGrowsFast
         expr: sum(increase(holdfast_signer_journal_bytes_total{job="holdfast-signer"}[1d])) > 5e8
         labels: {severity: ticket}
@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: No front follows the leader
           description: No peer is connected. Payments fail, and those in flight have deadlines.
-          runbook: docs/reference/errors.md#a-front-has-no-peers
+          runbook: docs/reference/errors.md#a-peer-proxy-has-no-peers
       - alert: HoldfastFrontDown
         expr: up{job="holdfast-front"} == 0 or holdfast_front_ready == 0
         for: 5m
@@ -363,7 +363,7 @@ groups:
           description: >-
             Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If
             so, raise it. If not, a replica may be hijacked.
-          runbook: docs/how-to/limits.md#3-choose-the-daily-allowance
+          runbook: docs/how-to/limits.md#the-daily-limit-without-authorisation
       - alert: HoldfastBoundFull
         expr: >-
           max(holdfast_signer_limit_used_ratio{job="holdfast-signer",limit="forwards"}) > 0.8
@@ -374,7 +374,7 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the loss bound's part for forwards is in use"
           description: The node declines the forwards that do not fit. Deposits and ordered payments go on.
-          runbook: docs/how-to/limits.md#the-bound
+          runbook: docs/how-to/limits.md#the-daily-loss-limit
       - alert: HoldfastLimitNearlyUsed
         expr: >-
           max by (limit) (holdfast_signer_limit_used_ratio{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}) > 0.8
@@ -386,7 +386,7 @@ groups:
           summary: "{{ $value | humanizePercentage }} of the limit {{ $labels.limit }} is in use"
           description: >-
             `holdfast signer limits show` says when it renews and where it is set.
-          runbook: docs/reference/limits.md#daily-limits
+          runbook: docs/how-to/limits.md#daily-limits
       - alert: HoldfastFeesHigh
         expr: >-
           max(holdfast_signer_fees_high{job="holdfast-signer"}) == 1

@@ -133,7 +133,7 @@ tests:
             exp_annotations:
               summary: The leader cannot reach postgres
               description: Payments pause, and those in flight have deadlines.
-              runbook: docs/how-to/doctor.md#when-something-is-unavailable
+              runbook: docs/how-to/monitor.md#when-something-is-unavailable
 
   - name: commits, refusals, deadlines, lag
     interval: 10s
@@ -215,7 +215,7 @@ tests:
               description: >-
                 Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
                 raise it. If not, a replica may be hijacked.
-              runbook: docs/how-to/limits.md#3-choose-the-daily-allowance
+              runbook: docs/how-to/limits.md#the-daily-limit-without-authorisation
 
   - name: no replica is ready, one of two signers is down, and a certificate expires in a day
     interval: 10s
@@ -368,7 +368,7 @@ tests:
               description: >-
                 Lightning payments continue, but the node cannot claim them on chain, and those in flight have deadlines.
                 The first HTLC expires in 90 blocks.
-              runbook: docs/how-to/doctor.md#when-something-is-unavailable
+              runbook: docs/how-to/monitor.md#when-something-is-unavailable
 
   - name: no block for two hours, and a replica that started later
     interval: 1m
