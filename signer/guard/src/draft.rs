@@ -50,7 +50,7 @@ pub struct Draft<'a> {
     now_ms: u64,
     clock_ms: u64,
     /// How often a channel was looked up. Any long decision does that all the time.
-    pub(crate) look_ups: Cell<u64>,
+    pub look_ups: Cell<u64>,
     deadline: Option<Instant>,
     fetched: Arc<Fetched>,
     /// The archived entries that the rules have asked for, and that `fetched` lacks.

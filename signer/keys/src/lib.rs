@@ -28,8 +28,10 @@ mod strays;
 mod verify;
 mod wallet;
 
+#[cfg(any(test, feature = "testing"))]
+pub mod testing;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 
 pub use self::{
     channel::{ANCHOR, ChannelKeys, HolderHtlc, SecondLevel, commitment_number, funding_output, htlc_scripts},

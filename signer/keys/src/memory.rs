@@ -158,7 +158,7 @@ pub mod testing {
 
 #[cfg(test)]
 mod tests {
-    use std::process::Command;
+    use std::{fs, process::Command};
 
     use rustix::process::{Rlimit, setrlimit};
 

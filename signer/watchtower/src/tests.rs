@@ -21,7 +21,7 @@ use bitcoin::{
     transaction::Version,
 };
 use holdfast_proto::lightning::{CommitmentFields, CommitmentNumber, parameters_to_wire};
-use holdfast_signer_guard::{self, EmbeddedStore, GuardStore, StoreError};
+use holdfast_signer_guard::{EmbeddedStore, GuardStore, StoreError};
 use holdfast_signer_keys::{funding_output, secp};
 use holdfast_signer_rules::{
     chain::ChainView,
@@ -135,18 +135,18 @@ struct Store {
 }
 
 impl GuardStore for Store {
-    fn read(&self, since: u64) -> Result<guard::Changes, StoreError> {
+    fn read(&self, since: u64) -> Result<holdfast_signer_guard::Changes, StoreError> {
         self.inner.read(since)
     }
 
-    fn append(&self, commit: &guard::Commit) -> Result<bool, StoreError> {
+    fn append(&self, commit: &holdfast_signer_guard::Commit) -> Result<bool, StoreError> {
         match self.is_away.load(Ordering::SeqCst) {
             true => Err(StoreError::Unavailable("told to fail".into())),
             false => self.inner.append(commit),
         }
     }
 
-    fn journal(&self, since: u64, limit: usize) -> Result<Vec<guard::Page>, StoreError> {
+    fn journal(&self, since: u64, limit: usize) -> Result<Vec<holdfast_signer_guard::Page>, StoreError> {
         self.inner.journal(since, limit)
     }
 

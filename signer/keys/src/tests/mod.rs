@@ -1,7 +1,7 @@
 //! Compares our keys and signatures with those of LDK.
 
 mod sweeps;
-pub mod wallet;
+mod wallet;
 
 use bitcoin::{
     Amount, EcdsaSighashType, Network, OutPoint as BitcoinOutPoint, ScriptBuf, Sequence, Transaction, TxIn, TxOut,

@@ -2,25 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bitcoin::{
-    CompressedPublicKey, Psbt,
-    bip32::{ChildNumber, DerivationPath, Xpub},
-};
+use bitcoin::Psbt;
 
 use super::*;
-use crate::Branches;
-
-/// Derives a key, its origin and its script from the watch-only descriptor alone, as the replica's wallet does.
-pub fn address(descriptor: &str, index: u32) -> (PublicKey, bitcoin::bip32::KeySource, ScriptBuf) {
-    let inner = descriptor.strip_prefix("wpkh([").unwrap().strip_suffix("/*)").unwrap();
-    let (origin, rest) = inner.split_once(']').unwrap();
-    let (fingerprint, path) = origin.split_once('/').unwrap();
-    let (xpub, branch) = rest.split_once('/').unwrap();
-    let children = [branch.parse::<u32>().unwrap(), index].map(|index| ChildNumber::from_normal_idx(index).unwrap());
-    let key = xpub.parse::<Xpub>().unwrap().derive_pub(secp(), &children).unwrap().public_key;
-    let path = path.parse::<DerivationPath>().unwrap().extend(children);
-    (key, (fingerprint.parse().unwrap(), path), ScriptBuf::new_p2wpkh(&CompressedPublicKey(key).wpubkey_hash()))
-}
+use crate::{Branches, testing::address};
 
 fn psbt(descriptors: &[&str]) -> Psbt {
     let mut transaction = spend(BitcoinOutPoint::null(), Sequence::ZERO);

@@ -7,7 +7,7 @@ use lightning::ln::chan_utils::build_htlc_transaction;
 
 use super::*;
 use crate::{
-    keys::{funding_output, tests::wallet::address},
+    keys::{funding_output, testing::address},
     rules::{
         orders::{Kind, Order, Purpose},
         spending::Books,

@@ -148,7 +148,7 @@ fn a_request_is_repeated_once_at_each_tick_until_its_payment_ends() {
     // The node's timer makes these calls.
     let tick = || {
         manager.message_received();
-        world.ours.node.payments.offers.message_router.requests.tick(manager);
+        world.ours.node.payments.offers.message_router.requests.tick(manager.list_recent_payments());
         sent()
     };
     assert!(sent() > 0);
