@@ -188,6 +188,7 @@ impl Onchain {
             block_height: coin.height.map(count),
             change: coin.is_change,
             reserved: coin.is_promised,
+            immature: coin.is_immature,
             label: label(&coin.outpoint).unwrap_or_default(),
         })
     }

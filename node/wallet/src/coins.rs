@@ -25,6 +25,8 @@ pub struct Coin {
     pub is_change: bool,
     /// Promised to a transaction that is not sent yet, or reserved for the fees of a channel's close.
     pub is_promised: bool,
+    /// Whether it is a block reward that the next block may not spend yet.
+    pub is_immature: bool,
 }
 
 /// An address that was given out. [`Wallet::address_of`] looks it up, because a list shows few of many.
@@ -56,10 +58,20 @@ impl Wallet {
                 },
                 is_change: coin.keychain == KeychainKind::Internal,
                 is_promised: inner.wallet.is_outpoint_locked(coin.outpoint) || inner.reservations.has(&coin.outpoint),
+                is_immature: !inner.is_mature(coin),
             })
             .collect();
         coins.sort_by_key(|coin| (Reverse(coin.value), coin.outpoint));
         coins
+    }
+
+    /// The part of the pending balance that is in block rewards.
+    pub fn immature_sat(&self) -> u64 {
+        let inner = self.lock();
+        if inner.wallet.view().rewards.is_empty() {
+            return 0;
+        }
+        inner.wallet.list_unspent().filter(|coin| !inner.is_mature(coin)).map(|coin| coin.txout.value.to_sat()).sum()
     }
 
     /// One of the wallet's transactions and its fee, even if it has been replaced.

@@ -209,6 +209,8 @@ fn an_immature_block_reward_is_pending_and_unusable() {
     let early = Balance { confirmed_sat: 50_000, pending_sat: MINED, spendable_sat: 50_000 };
     assert_eq!(wallet.balance(), early);
     assert_eq!(wallet.claim_coins().len(), 1, "it pays no fees either");
+    let immature = || (wallet.immature_sat(), Vec::from_iter(wallet.coins().iter().map(|coin| coin.is_immature)));
+    assert_eq!(immature(), (MINED, vec![true, false]));
 
     let send = |sat, coins: &[OutPoint], reserve, height| {
         let pays = Pays::Amount(to.clone(), Amount::from_sat(sat));
@@ -236,6 +238,7 @@ fn an_immature_block_reward_is_pending_and_unusable() {
     }
     // The next block may spend it: it is a hundred blocks after the reward's own.
     wallet.block_connected(&block(last.block_hash(), 100, vec![]), 100);
+    assert_eq!(immature(), (0, vec![false, false]));
     let all = MINED + 50_000;
     assert_eq!(wallet.balance(), Balance { confirmed_sat: all, pending_sat: 0, spendable_sat: all });
     send(MINED - 1_000, &[coin], 20_000, 100).unwrap();

@@ -96,3 +96,25 @@ async fn refusal(rest: &Rest, route: &str, body: Value) -> Result<String> {
     assert_eq!(status, 400, "{route}: {answer}");
     Ok(text(&answer["message"]).to_owned())
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_block_reward_is_in_no_balance_and_no_list_until_it_has_matured() -> Result<()> {
+    let scene = Scene::start(holdfast_local::Deployment::builder().replicas(1).durable(false)).await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "spend", &[])?;
+    let shown_sat = async || {
+        let coins = rest.get("/v1/utxos?min_confs=0&max_confs=9999").await?;
+        let listed: i64 = coins["utxos"].as_array().into_iter().flatten().map(|coin| number(&coin["amount_sat"])).sum();
+        anyhow::Ok([listed, number(&rest.get("/v1/balance/blockchain").await?["total_balance"])])
+    };
+    let before = shown_sat().await?;
+    let address = rest.get("/v1/newaddress").await?["address"].clone();
+    scene.bitcoind().rpc("generatetoaddress", &[json!(1), address]).await?;
+    scene.mine(98).await?;
+    let reward_sat = scene.balance().await?.onchain_immature_sat;
+    assert!(reward_sat > 0);
+    assert_eq!(shown_sat().await?, before);
+    scene.mine(1).await?;
+    assert_eq!(shown_sat().await?, before.map(|sat| sat + reward_sat));
+    Ok(())
+}

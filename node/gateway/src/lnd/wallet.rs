@@ -41,10 +41,12 @@ fn coin_choice(min_confs: i32, strategy: i32) -> Result<(), Status> {
 pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result<lnrpc::WalletBalanceResponse, Status> {
     only_account(&request.account)?;
     let balance = ask!(call, get_balance, v1::GetBalanceRequest {}).await?;
-    let total_balance = balance.onchain_confirmed_sat.saturating_add(balance.onchain_pending_sat);
+    // LND shows a block reward in no balance until it has matured.
+    let pending_sat = balance.onchain_pending_sat.saturating_sub(balance.onchain_immature_sat);
+    let total_balance = balance.onchain_confirmed_sat.saturating_add(pending_sat);
     let mut confirmed_balance = balance.onchain_confirmed_sat;
     if request.min_confs > 1 {
-        let coins: Vec<v1::Utxo> = ask_all!(call, list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+        let coins = mature_coins(&call, false).await?;
         let tip = call.info().await?.block_height;
         confirmed_balance = sat_at_depth(confirmed_balance, &coins, tip, request.min_confs);
     }
@@ -60,10 +62,18 @@ pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result
     })
 }
 
+/// The coins that LND would know as unspent: all but the block rewards that have not matured.
+pub(super) async fn mature_coins(call: &Call, include_mempool: bool) -> Result<Vec<v1::Utxo>, Status> {
+    let request = v1::ListUtxosRequest { include_mempool, ..Default::default() };
+    let mut coins: Vec<v1::Utxo> = ask_all!(call, list_utxos, utxos, request).await?;
+    coins.retain(|coin| !coin.immature);
+    Ok(coins)
+}
+
 /// Returns the part of the confirmed balance that has at least `min_confs` confirmations.
 ///
-/// The list of coins is newer than the balance, and also has immature mining rewards. Where the two disagree, the
-/// smaller result counts, because clients credit this money.
+/// The list of coins is newer than the balance. Where the two disagree, the smaller result counts, because clients
+/// credit this money.
 fn sat_at_depth(confirmed_sat: i64, coins: &[v1::Utxo], tip: i32, min_confs: i32) -> i64 {
     let sum = |depths: RangeInclusive<i32>| {
         let within = coins.iter().filter(|coin| depths.contains(&confirmations(coin.block_height, tip)));
@@ -188,8 +198,7 @@ async fn coins(call: &Call, least: i32, most: i32) -> Result<Vec<lnrpc::Utxo>, S
     if least > most {
         return Err(Status::invalid_argument("max confirmations must be >= min confirmations"));
     }
-    let request = v1::ListUtxosRequest { include_mempool: least <= 0, ..Default::default() };
-    let coins = ask_all!(call, list_utxos, utxos, request).await?;
+    let coins = mature_coins(call, least <= 0).await?;
     let tip = call.info().await?.block_height;
     let coins = coins.into_iter().filter(|coin| !coin.reserved).map(|coin| {
         let address = coin.address.parse::<Address<NetworkUnchecked>>();
@@ -422,7 +431,7 @@ mod tests {
         let coins = [(1, Some(95)), (20, Some(96)), (300, Some(100)), (4000, None)].map(coin);
         assert_eq!([2, 5, 6, 7, i32::MAX].map(|depth| sat_at_depth(321, &coins, 100, depth)), [21, 21, 1, 0, 0]);
         assert_eq!(sat_at_depth(821, &coins, 100, 2), 21, "a coin of the balance has been spent since");
-        assert_eq!(sat_at_depth(320, &coins, 100, 2), 20, "the oldest coin is an immature reward");
+        assert_eq!(sat_at_depth(320, &coins, 100, 2), 20, "the oldest coin has matured since");
     }
 
     #[test]

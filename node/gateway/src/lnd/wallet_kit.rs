@@ -138,7 +138,7 @@ pub async fn addresses(
     refuse(&[("account_name", !["", "default"].contains(&request.account_name.as_str()))])?;
     let asked = v1::ListAddressesRequest { include_change: true, ..Default::default() };
     let all: Vec<v1::WalletAddress> = ask_all!(call, list_addresses, addresses, asked).await?;
-    let coins: Vec<v1::Utxo> = ask_all!(call, list_utxos, utxos, v1::ListUtxosRequest::default()).await?;
+    let coins = super::wallet::mature_coins(&call, false).await?;
     let mut balances = HashMap::<String, i64>::new();
     for coin in coins {
         *balances.entry(coin.address).or_default() += coin.amount_sat;

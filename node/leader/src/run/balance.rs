@@ -69,6 +69,7 @@ impl LightningNode {
             onchain_confirmed_sat: signed(onchain.confirmed_sat),
             onchain_pending_sat: signed(onchain.pending_sat + incoming_sat),
             onchain_incoming_sat: signed(incoming_sat + self.onchain.wallet.reorganised_sat()),
+            onchain_immature_sat: signed(self.onchain.wallet.immature_sat()),
             failed_send_txids: self.onchain.failed_sends(&lost).iter().map(ToString::to_string).collect(),
             dropped_send_txids: self.onchain.dropped_sends().iter().map(ToString::to_string).collect(),
             onchain_spendable_sat: signed(onchain.spendable_sat),

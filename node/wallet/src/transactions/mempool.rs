@@ -78,6 +78,7 @@ impl Wallet {
             height: None,
             is_change: false,
             is_promised: false,
+            is_immature: false,
         };
         new.map(coin).collect()
     }
