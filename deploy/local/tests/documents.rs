@@ -107,31 +107,8 @@ fn every_command_in_the_pages_exists() {
 #[test]
 fn quoted_messages_are_in_the_code() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
-    let crates = [
-        "node",
-        "node/api",
-        "node/chain",
-        "node/cli",
-        "node/client",
-        "node/config",
-        "node/front",
-        "node/gateway",
-        "node/hub",
-        "node/lightning",
-        "node/model",
-        "node/net",
-        "node/store",
-        "node/wallet",
-        "node/wire",
-        "signer",
-        "signer/rules",
-        "proto",
-        "proto/bitcoind",
-        "proto/custody",
-        "proto/input",
-        "proto/postgres",
-    ];
-    let sources = crates.iter().flat_map(|folder| files(&root.join(folder).join("src"), ".rs"));
+    let sources = ["node", "signer", "proto"].iter().flat_map(|folder| files(&root.join(folder), ".rs"));
+    let sources = sources.filter(|file| file.strip_prefix(&root).unwrap().iter().any(|part| part == "src"));
     let sources: String = sources.map(|file| fs::read_to_string(file).unwrap()).collect();
     // Joins strings that continue on the next line.
     let sources: String = sources.split("\\\n").map(|part| part.trim_start_matches(' ')).collect();
