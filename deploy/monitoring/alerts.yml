@@ -623,7 +623,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: The signers have defended a channel, because the leader has not
-          description: The leader is down, bids too little, or is hijacked. With a bound, they also punish every breach first.
+          description: The leader is down, bids too little, or is hijacked. They also punish every breach first.
           runbook: docs/how-to/alerts.md#the-watchtower-has-acted
       - alert: HoldfastWatchtowerStuck
         # A claim may have to wait one block for a coin.

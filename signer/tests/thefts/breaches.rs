@@ -166,7 +166,7 @@ fn he_fails_a_forward_back_whose_penalty_is_all_fee() {
     assert_eq!(closing_cost_sat(&world), counted_sat, "the breach counts until midnight");
 }
 
-/// With a bound, and without one. The cheat owns next to nothing, so no gain of a penalty hides a loss.
+/// With the default allowance, and with none. The cheat owns next to nothing, so no gain of a penalty hides a loss.
 fn forwarding() -> [World; 2] {
     [bounded(), World::new(Some(0))].map(|mut world| {
         let channels = [world.channel(0, BTC), world.channel(BTC, 2_000), world.channel(2 * BTC, 0)];

@@ -78,7 +78,7 @@ fn he_burns_many_channels_in_the_fees_of_their_closes() {
 /// Spends the first outputs of a commitment, and pays the node.
 fn claim(thief: &Thief, commitment: Txid, inputs: u32, sat: u64) -> Transaction {
     let input = |vout| TxIn { previous_output: OutPoint::new(commitment, vout), ..TxIn::default() };
-    let home = TxOut { value: Amount::from_sat(sat), script_pubkey: thief.keys.destination_script() };
+    let home = TxOut { value: Amount::from_sat(sat), script_pubkey: thief.keys.wallet().first_change_script() };
     Transaction { input: (0..inputs).map(input).collect(), ..spend(TxIn::default(), vec![home]) }
 }
 

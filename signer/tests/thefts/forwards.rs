@@ -83,14 +83,14 @@ fn the_signer_warns_of_exactly_the_expiries_that_it_would_refuse() {
 }
 
 #[test]
-fn the_signer_warns_of_a_repeated_htlc_only_if_it_is_late() {
+fn the_signer_warns_of_a_repeated_htlc_and_refuses_it_only_if_it_is_late() {
     let (mut node, payer, payee) = between_peers();
     // The tip is six blocks after the first, so this leaves the least time that a forward needs.
     let (outgoing, expiry) = (HEIGHT + 7, HEIGHT + 47);
     node.agree(payer, |terms| terms.incoming(1, SAT).until(expiry).incoming(1, SAT).until(expiry)).unwrap();
     node.agree(payer, |terms| terms.incoming(1, 1)).unwrap();
-    for _ in 0..2 {
-        assert_eq!(obstacle(&node, payer, SAT, expiry, [outgoing; 2]), "");
+    for warning in ["", "loss-bound"] {
+        assert_eq!(obstacle(&node, payer, SAT, expiry, [outgoing; 2]), warning);
         node.agree(payee, |terms| terms.outgoing(1, SAT).until(outgoing)).unwrap();
         [payee, payer].into_iter().for_each(|of| node.agree(of, |terms| terms.claimed(1)).unwrap());
     }

@@ -9,7 +9,7 @@ use holdfast_proto::{
     error::Error,
     orders,
     quorum::PENDING,
-    signer::v1::{self, approve_request::What, order::What as Ordered},
+    signer::v1::{self, approve_request::What, give_up::Payee, order::What as Ordered},
     tls::Credentials,
 };
 use holdfast_signer::rules::notes::Tally;
@@ -67,10 +67,11 @@ impl Thief {
 #[test]
 fn an_order_that_was_given_up_covers_only_its_htlcs_in_flight() {
     let (mut thief, of) = with_channel();
+    let give_up = |payee| Some(What::GiveUp(v1::GiveUp { payee: Some(payee) }));
     let orders = [1, 2].map(|hash| thief.order(Ordered::Payment(payment(hash, 50_000))));
     thief.sign(of, |terms| terms.outgoing(2, 20_000)).unwrap();
     for (hash, order) in (1..).zip(&orders) {
-        thief.approve(None, Some(What::Payment(payment(hash, 0)))).unwrap();
+        thief.approve(None, give_up(Payee::PaymentHash(hash_of(hash)))).unwrap();
         stopped_by("payment-covered", thief.approve(Some(order), Some(What::Payment(payment(hash, 30_000)))));
     }
     thief.approve(None, Some(What::Payment(payment(2, 20_000)))).unwrap();
@@ -82,7 +83,7 @@ fn an_order_that_was_given_up_covers_only_its_htlcs_in_flight() {
     let pay = |amount_msat| v1::OfferPayment { offer: offer.as_ref().to_vec(), amount_msat, max_fee_msat: None };
     let order = thief.order(Ordered::Offer(pay(50_000_000)));
     thief.approve(None, Some(What::Offer(pay(50_000_000)))).unwrap();
-    thief.approve(None, Some(What::Offer(pay(0)))).unwrap();
+    thief.approve(None, give_up(Payee::Offer(offer.as_ref().to_vec()))).unwrap();
     stopped_by("payment-covered", thief.approve(Some(&order), Some(What::Offer(pay(50_000_000)))));
 }
 

@@ -61,7 +61,7 @@ fn he_swaps_empty_htlcs_whose_order_he_has_given_up() {
     let rounds = (0..40).try_for_each(|_| {
         world.agree(aside, |terms| terms.fails(1))?;
         world.update(payee, THEIRS, often(EMPTY, |terms| terms.outgoing(1, 0)))?;
-        world.approve(1, 0, None)?;
+        world.give_up(1)?;
         world.ignore_alarms(1);
         world.update(payee, THEIRS, |terms| often(EMPTY, |terms| terms.fails(1))(terms).outgoing(2, SAT))
     });

@@ -115,7 +115,7 @@ fn orders_that_were_given_up_count_only_with_their_htlcs() {
     let dropping = v1::ApproveRequest { term: 1, order: Some(withdrawal), what, ..Default::default() };
     for _ in 0..2 {
         world.signer().approve(&replica(), dropping.clone()).unwrap();
-        world.approve(1, 0, None).unwrap();
+        world.give_up(1).unwrap();
     }
     assert_left(&mut world, BTC * 9 / 10);
 }

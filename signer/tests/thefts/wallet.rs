@@ -45,7 +45,7 @@ fn sweep_of(coins: &[(u8, Option<u64>)], to: TxOut) -> Transaction {
 
 impl Thief {
     fn home(&self) -> ScriptBuf {
-        self.keys.destination_script()
+        self.keys.wallet().first_change_script()
     }
 
     /// Asks for a transaction that spends one of the wallet's coins.
@@ -86,7 +86,7 @@ impl Thief {
         let described = |&(coin, sat): &(u8, Option<u64>)| {
             let swept = v1::StaticOutput {
                 outpoint: Some(v1::OutPoint { txid: vec![coin; 32], vout: 0 }),
-                output: Some(v1::TxOut { value_sat: sat?, script_pubkey: self.home().into_bytes() }),
+                output: Some(v1::TxOut { value_sat: sat?, script_pubkey: self.keys.destination_script().into_bytes() }),
             };
             Some(v1::SpendableOutput { kind: Some(Kind::Static(swept)) })
         };

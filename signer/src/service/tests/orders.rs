@@ -364,7 +364,7 @@ fn what_was_reserved_yesterday_does_not_refill_todays_allowance() {
 }
 
 #[test]
-fn both_forms_give_up_the_order_for_a_payment_or_an_offer() {
+fn the_leader_gives_up_the_order_for_a_payment_or_an_offer() {
     let mut side = Side::new(1);
     side.allow(0);
     let (operator, node_id) = (Operator::of(&mut side), side.core.status().node_id);
@@ -375,14 +375,12 @@ fn both_forms_give_up_the_order_for_a_payment_or_an_offer() {
     let by_offer = || (Ordered::Offer(to_offer(5000)), What::Offer(to_offer(5000)));
     for ((ordered, spending), form) in [
         (by_hash(1), give_up(Some(Payee::PaymentHash(vec![1; 32])))),
-        (by_hash(2), What::Payment(payment(vec![2; 32], 0))),
         (by_offer(), give_up(Some(Payee::Offer(offer.clone())))),
-        (by_offer(), What::Offer(to_offer(0))),
     ] {
         side.approve(Some(&operator.order(&node_id, 600, ordered)), Some(spending.clone())).unwrap();
         let request = v1::ApproveRequest { term: side.term, what: Some(form.clone()), ..Default::default() };
         let answer = side.core.approve(&side.caller, request).unwrap();
-        assert_eq!(answer.gave_up, matches!(form, What::GiveUp(_)));
+        assert!(answer.gave_up, "version 0.8 reads this");
         assert_eq!(refused(side.approve(None, Some(spending))), "payment-covered", "{form:?}");
     }
     assert_eq!(misused(side.approve(None, Some(give_up(None)))), "give_up.payee");

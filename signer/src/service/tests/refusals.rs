@@ -119,7 +119,7 @@ fn unverified_commitments_are_limited_in_size() {
 #[test]
 fn a_sweep_pays_only_ourselves_at_a_sane_fee() {
     let side = Side::new(1);
-    let own = side.core.keys.destination_script();
+    let own = side.core.keys.wallet().first_change_script();
     let sweep = |value_sat: u64, outputs: usize, script_pubkey: &ScriptBuf| {
         let previous_output = bitcoin::OutPoint::new(Txid::from_byte_array([9; 32]), 0);
         let transaction = bitcoin::Transaction {
@@ -130,7 +130,7 @@ fn a_sweep_pays_only_ourselves_at_a_sane_fee() {
         };
         let output = v1::StaticOutput {
             outpoint: Some(v1::OutPoint { txid: vec![9; 32], vout: 0 }),
-            output: Some(v1::TxOut { value_sat, script_pubkey: own.to_bytes() }),
+            output: Some(v1::TxOut { value_sat, script_pubkey: side.core.keys.destination_script().into_bytes() }),
         };
         let request = v1::SignSpendableOutputsRequest {
             term: 1,

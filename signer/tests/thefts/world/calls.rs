@@ -242,6 +242,12 @@ impl World {
         Ok(())
     }
 
+    /// Gives up what is ordered for a payment.
+    pub fn give_up(&self, payment: u8) -> Result<(), Error> {
+        let what = Some(What::GiveUp(v1::GiveUp { payee: Some(v1::give_up::Payee::PaymentHash(hash_of(payment))) }));
+        ask!(self, approve, v1::ApproveRequest { term: 1, what, ..Default::default() }).map(drop)
+    }
+
     /// Says that a payment is over.
     pub fn release(&self, payment: u8) -> Result<(), Error> {
         let request =
