@@ -15,7 +15,10 @@ use holdfast_proto::roles::OperatorRole;
 use serde_json::json;
 use toml::{Table, Value};
 
-use super::disk::read;
+use super::{
+    disk::read,
+    standard::{CHANNEL_PLACES, MAX_DAILY_LOSS_SAT, REPAID_BOUNDS},
+};
 use crate::{failure::Failure, output::Output};
 
 /// Prints a line for each difference: `safe` or `weaker`, and then `table.key: old -> new`.
@@ -39,6 +42,9 @@ fn verdicts(program: &str, old: &Table, new: &Table) -> Vec<String> {
         if !old.contains_key("operators") && new.contains_key("operators") {
             before.0.remove(&["operators", "unlisted"].map(String::from)[..]);
         }
+    }
+    if program == "signer" {
+        before.fill_in_limits(&after);
     }
     let keys: BTreeSet<_> = before.0.keys().chain(after.0.keys()).collect();
     let changes = keys.into_iter().map(|key| Change { key, before: before.0.get(key), after: after.0.get(key) });
@@ -67,6 +73,22 @@ impl Settings {
                 (1_u32..).zip(tables).for_each(|(number, table)| self.add(below(number.to_string()), table));
             }
             _ => drop(self.0.insert(key, value.clone())),
+        }
+    }
+
+    /// Gives the signer's default to each limit that only `next` sets, because a first value can be higher than that.
+    fn fill_in_limits(&mut self, next: &Self) {
+        let key = |name: &str| ["rules", name].map(String::from).to_vec();
+        let bound_sat =
+            self.0.get(&key("max_daily_loss_sat")).and_then(Value::as_integer).unwrap_or(MAX_DAILY_LOSS_SAT);
+        for (name, default) in [
+            ("max_daily_loss_sat", MAX_DAILY_LOSS_SAT),
+            ("daily_repayments_sat", bound_sat.saturating_mul(REPAID_BOUNDS.cast_signed())),
+            ("channel_places", CHANNEL_PLACES),
+        ] {
+            if next.0.contains_key(&key(name)) {
+                self.0.entry(key(name)).or_insert(Value::Integer(default));
+            }
         }
     }
 
@@ -123,9 +145,8 @@ impl Change<'_> {
             ["custody", _, "passphrase_file" | "pin_file" | "sessions" | "timeout_ms"] => true,
             // Without the list, every operator has the right.
             ["operators" | "approvers"] => self.before.is_none() || self.after.is_some() && self.only_removes(),
-            ["daily_orders_sat", _] | ["rules", "max_daily_loss_sat" | "daily_repayments_sat" | "channel_places"] => {
-                self.before.is_none() || self.falls()
-            }
+            ["daily_orders_sat", _] => self.before.is_none() || self.falls(),
+            ["rules", "max_daily_loss_sat" | "daily_repayments_sat" | "channel_places"] => self.falls(),
             ["rules", "daily_funding_sat" | "dust_exposure_sat" | "max_commitment_fee_sat"] => self.falls(),
             ["rules", "defended_fee_rate_sat_per_vb"] => self.rises(),
             ["rules", "destinations"] => self.only_removes(),
@@ -345,6 +366,17 @@ mod tests {
             assert_eq!(lines, [format!("weaker operators.unlisted: unset -> {role}")]);
         }
         assert!(!weakens("node", "", "operators = { unlisted = 'none', roles = { ann = 'admin' } }"));
+    }
+
+    #[test]
+    fn a_first_limit_is_weaker_if_it_exceeds_the_signers_default() {
+        for (key, default) in
+            [("max_daily_loss_sat", 25_000_000), ("daily_repayments_sat", 100_000_000), ("channel_places", 32)]
+        {
+            let set = |value: u64| format!("rules.{key} = {value}");
+            assert!(weakens("signer", "", &set(default + 1)) && !weakens("signer", "", &set(default - 1)), "{key}");
+            assert_eq!(changes("signer", "", &set(default)), [""; 0]);
+        }
     }
 
     #[test]

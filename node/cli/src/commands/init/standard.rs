@@ -11,7 +11,7 @@ use super::{
     settings::{find, merge},
 };
 
-const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
+pub const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
 pub const CHANNEL_PLACES: i64 = 32;
 /// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
 /// not start under an approval policy whose quorum has raised only the bound.
