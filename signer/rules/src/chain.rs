@@ -31,6 +31,7 @@ use super::{
     Refusal, Rule,
     bytes::{Bytes, Digest},
     ledger::Listed,
+    limits::MOST_BLOCKS,
     orders::Purpose,
     pass::{Pass, Passes},
 };
@@ -61,8 +62,6 @@ const KEPT: usize = 144;
 const PERIOD: u32 = 2016;
 /// On mainnet, the first block needs at least a hundredth of the work that was usual in 2025.
 const EASIEST_FIRST: u32 = 0x1800_ffff;
-/// No node keeps an HTLC pending for longer (BOLT 4 allows two weeks, and a node adds its own delta).
-pub(super) const MOST_BLOCKS: u32 = 2 * 2016;
 
 impl ChainView {
     /// A view that knows a height, and no block.

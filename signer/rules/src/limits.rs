@@ -9,6 +9,8 @@ use serde::{Deserialize, Deserializer, de::Error as _};
 
 use super::cold::ColdWallet;
 
+/// No node keeps an HTLC pending for longer (BOLT 4 allows two weeks, and a node adds its own delta).
+pub(crate) const MOST_BLOCKS: u32 = 2 * 2016;
 /// The default bound, unless the limits on fees need a higher one.
 const BOUND_SAT: u64 = 25_000_000;
 /// By default, incoming payments may repay this many times the bound in a day.

@@ -2,7 +2,8 @@
 
 use std::{env, fs, path::Path};
 
-use super::{Blocks, Rule, RulesConfig, TOPICS, chain::MOST_BLOCKS, ledger::cost::EXPIRY_DELTA};
+use super::{Blocks, Rule, RulesConfig, TOPICS, ledger::cost::EXPIRY_DELTA};
+use crate::limits::MOST_BLOCKS;
 
 /// `HOLDFAST_WRITE_DOCS=1` writes the page.
 #[test]

@@ -14,7 +14,7 @@ use super::{
     archive::{self, Section},
     bound::quota::{self, Need},
     bytes::Digest,
-    chain::{FINAL, MOST_BLOCKS, WORTH_CLAIMING},
+    chain::{FINAL, WORTH_CLAIMING},
     ledger::{Ledger, Listed},
     orders::{Kind, LASTING_MS, Order, Purpose},
     spending::{
@@ -26,7 +26,10 @@ use super::{
         settle::ANY,
     },
 };
-use crate::notes::{Flag, Tally};
+use crate::{
+    limits::MOST_BLOCKS,
+    notes::{Flag, Tally},
+};
 
 /// The node stores the receipts that it has fetched by then.
 const KEPT_MS: u64 = 15 * DAY_MS;

@@ -5,7 +5,6 @@
 //! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see.
 
 pub mod bids;
-mod former;
 pub mod penalties;
 pub mod quota;
 mod report;
@@ -14,7 +13,7 @@ pub mod watch;
 
 use holdfast_proto::{closing::Prices, shares::Budgets};
 
-pub use self::{former::Risk, report::report};
+pub use self::report::report;
 use crate::{
     Refusal, RulesConfig,
     purses::{self, Limit, sizes},

@@ -10,8 +10,10 @@
 //! into the step.
 
 pub mod close;
+mod closing;
 mod counterparty;
 mod endorsement;
+mod former;
 pub mod funding;
 mod holder;
 pub mod relay;
@@ -23,8 +25,11 @@ mod verdict;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::closing::Admission;
 pub use self::{
+    closing::Closing,
     endorsement::Endorsement,
+    former::Risk,
     secrets::RevealedSecrets,
     state::{ChannelState, Commitment, Counterparty, Early, Funding, FundingOutpoint, Holder, Parameters},
     step::{Countersigned, Delays, Step},

@@ -7,11 +7,9 @@ use holdfast_proto::signer::v1;
 use prost::Message;
 use serde::{Deserialize, Serialize};
 
-use super::{endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
+use super::{Closing, Risk, endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
 use crate::{
-    bound::Risk,
     bytes::{Digest, Point, TxId},
-    closing::Closing,
     ledger::{Ledger, Place, Side},
     or_default,
     sightings::Sightings,

@@ -1,13 +1,9 @@
 //! Adds up what closes, breaches and claims can cost in a day, while the defended fee rate is enough.
 
-use super::{
-    fee_limit_sat, fee_pass,
-    places::{self, Admission},
-    slots,
-};
+use super::{fee_limit_sat, fee_pass, places, slots};
 use crate::{
     bound::Bound,
-    channel::ChannelState,
+    channel::{Admission, ChannelState},
     spending::{Books, budget::noted_msat},
 };
 

@@ -16,39 +16,15 @@ pub mod places;
 use std::collections::BTreeSet;
 
 use holdfast_proto::closing::{self, ANCHORS_SAT, DUST_SAT, MOST_HTLCS};
-use serde::{Deserialize, Serialize};
 
-use self::places::Admission;
 use crate::{
     Refusal, Rule,
     bound::Bound,
-    channel::{ChannelState, Funding, TxId},
-    ledger::Money,
+    channel::{Admission, ChannelState, Closing, Funding, TxId},
     orders::Purpose,
     pass::Pass,
     spending::{Books, budget::has_pass},
 };
-
-/// The part of a channel's record that tells what its close can cost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Closing {
-    /// The highest fee and the most HTLCs of any transaction, because the peer can also publish a revoked one.
-    most_fee_sat: u64,
-    most_htlcs: u16,
-    /// We have agreed to pay the funding output.
-    is_funded: bool,
-    admission: Option<Admission>,
-    /// The admission ends after this day, on which the channel was found closed or never funded.
-    last_day: Option<u64>,
-}
-
-impl Closing {
-    /// Notes a new commitment or close.
-    pub(crate) fn note(&mut self, money: &Money) {
-        self.most_fee_sat = self.most_fee_sat.max(money.fee_sat);
-        self.most_htlcs = self.most_htlcs.max(money.htlcs.len().try_into().unwrap_or(u16::MAX));
-    }
-}
 
 /// Judges a channel's next record. A channel may always repeat a fee or a number of HTLCs that it has had before.
 pub(crate) fn check(books: &mut dyn Books, keys_id: &[u8; 32], next: &mut ChannelState) -> Result<(), Refusal> {

@@ -4,14 +4,13 @@
 //! a stranger who only asks for channels takes none. A closed channel keeps its places until midnight.
 
 use holdfast_proto::closing;
-use serde::{Deserialize, Serialize};
 
-use super::{Closing, slots, store};
+use super::{slots, store};
 use crate::{
     Refusal, Rule,
     bound::Bound,
     chain::FINAL,
-    channel::ChannelState,
+    channel::{Admission, ChannelState, Closing},
     ledger::Place,
     notes::{CURRENT, Note},
     orders::Purpose,
@@ -21,14 +20,6 @@ use crate::{
 
 /// Peers forget a channel whose funding has not confirmed in two weeks (BOLT 2).
 const UNFUNDED_DAYS: u64 = 14;
-
-/// Why a channel may hold money of ours.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Admission {
-    Placed,
-    /// An operator without a cap has ordered or passed it, or it is older than the limit. Its cost comes on top.
-    Exempt,
-}
 
 /// Exempts the channels that a guard has when places first apply to it. Call it before each decision.
 ///

@@ -1,7 +1,7 @@
 //! How a step of one channel changes the worst case of a forward.
 
 use super::{Account, Htlc, Ledger, Listed, STRAY, UNTIMELY};
-use crate::{Rule, bytes::Digest, chain::MOST_BLOCKS};
+use crate::{Rule, bytes::Digest, limits::MOST_BLOCKS};
 
 /// The peer may claim an outgoing HTLC until it expires. Then we need this many blocks to claim the incoming one. LDK
 /// forwards with at least 48.

@@ -6,7 +6,7 @@ use super::{
     Account, Htlc, Ledger, Listed, STRAY,
     cost::{EXPIRY_DELTA, Payments},
 };
-use crate::{bytes::Digest, chain::MOST_BLOCKS};
+use crate::{bytes::Digest, limits::MOST_BLOCKS};
 
 impl Listed {
     /// Whether this is an incoming HTLC whose forward may still be waiting for a slow next peer.

@@ -12,9 +12,10 @@ use super::{
     settle::offered_msat,
 };
 use crate::{
-    chain::{FINAL, MOST_BLOCKS},
+    chain::FINAL,
     channel::{ChannelState, Digest},
     ledger::{Part, cost::EXPIRED},
+    limits::MOST_BLOCKS,
     notes::Tally,
     purses::{self, Purse},
     receipts,

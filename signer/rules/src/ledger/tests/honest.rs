@@ -1,6 +1,6 @@
 //! A node and its peers that follow BOLT 2, and build commitments as LDK does. Nothing that they do may cost anything.
 //!
-//! For more steps: `HOLDFAST_STEPS=10000000 cargo test --release -p holdfast-signer --lib honest`.
+//! For more steps: `HOLDFAST_STEPS=10000000 cargo test --release -p holdfast-signer-rules --lib honest`.
 
 use std::collections::VecDeque;
 

@@ -1,7 +1,7 @@
 //! A thief who tries at random, in worlds that are too large for [`super::search`]: three channels, two payments, several
 //! amounts and expiries, replaced commitments, an order and an allowance.
 //!
-//! To search for longer: `HOLDFAST_RUNS=1000000 cargo test --release -p holdfast-signer --lib thief`.
+//! To search for longer: `HOLDFAST_RUNS=1000000 cargo test --release -p holdfast-signer-rules --lib thief`.
 
 use super::{oracle::worst, *};
 
