@@ -182,7 +182,7 @@ mutants: system-build
 # The thefts under a bound then run again, against a signer without its cover rules.
 SEARCH = env HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
 	HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) HOLDFAST_STOPS=$(or $(STOPS),4) \
-	$(CARGO) test $(foreach crate,$(if $(OPTIMIZED),signer signer-rules),--config profile.dev.package.holdfast-$(crate).opt-level=2) \
+	$(CARGO) test $(foreach crate,$(if $(OPTIMIZED),signer signer-guard signer-keys signer-rules signer-watchtower),--config profile.dev.package.holdfast-$(crate).opt-level=2) \
 	--workspace --test signer -- --nocapture --test-threads $(or $(JOBS),1)
 adversary: system-build bitcoind
 	$(SEARCH) --include-ignored thefts::adversary::
@@ -249,7 +249,7 @@ chaos: system bitcoind patroni build
 .PHONY: month-test
 month-test: system-build
 	HOLDFAST_SAMPLE=$(or $(SAMPLE),1) $(CARGO) test $(if $(OPTIMIZED),--release,$(SAME_FEATURES)) \
-		--package holdfast-signer --lib -- --ignored --nocapture guard::tests::month::
+		--package holdfast-signer-guard --lib -- --ignored --nocapture tests::month::
 
 .PHONY: day-test
 day-test: system bitcoind build
