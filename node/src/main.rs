@@ -1,7 +1,7 @@
 //! The program `holdfast-node`: a replica that keeps nothing on its own disk and no key in its own memory.
 //!
 //! One replica leads, the others stand by. [`replica`] runs one process, from standby to leader to exit. The parts that
-//! it joins are crates of their own, in the folders beside `src`. `node/README.md` lists them.
+//! it joins are crates of their own, in the folders beside `src`. `CONTRIBUTING.md` lists them.
 
 mod replica;
 

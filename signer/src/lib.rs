@@ -1,4 +1,6 @@
-//! The signer: holds a node's keys and signs what its rules allow.
+//! The signer: holds a node's keys and signs what its rules allow. It signs nothing before the guard's record is durable (P4).
+//!
+//! This crate serves calls and commands. It may use all other crates of the signer, and names each as a module.
 //!
 //! A request passes through these modules, from top to bottom:
 //!

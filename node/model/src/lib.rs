@@ -5,7 +5,7 @@
 //! - [`Caches`] keeps large values that a leader can do without.
 //! - [`Acceptance`] and [`ReservePolicy`] come from the configuration.
 //!
-//! This crate knows neither LDK nor Postgres. `holdfast-lightning` and `holdfast-wallet` use it, and `holdfast-store`
+//! This crate knows neither LDK nor Postgres. The leader's crates and `holdfast-wallet` use it, and `holdfast-store`
 //! implements it, so neither side depends on the other.
 
 mod batch;
