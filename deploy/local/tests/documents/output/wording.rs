@@ -14,7 +14,7 @@ use super::{examples, replay, repository};
 /// The examples' operators, and the prefix of all metrics. The words of an example's commands count as values too.
 const NAMES: &str = "ann ben cem gateway me holdfast";
 /// Phrases that no literal has: those of the operating system, of psql, of the sealed signer's boot script, the levels
-/// of a log, and a name that a macro makes.
+/// of a log, a name that a macro makes, and a path from a configuration.
 const OTHER_PHRASES: &[&str] = &[
     "Connection refused",
     "No such file or directory",
@@ -25,6 +25,7 @@ const OTHER_PHRASES: &[&str] = &[
     "INFO",
     "WARN",
     "temporary_channel_failure",
+    "/etc/holdfast/gateway/tls.cert",
 ];
 /// Commands whose output is not Holdfast's.
 const OTHER_COMMANDS: [&str; 2] = ["boltzcli ", "cat "];
