@@ -17,3 +17,9 @@ pub fn seed_lacks_backup() -> Flag {
 pub fn reserve_was_funded() -> Flag {
     Note::at(Purpose::of(b"precaution", b"reserve-was-funded"))
 }
+
+/// Until then, a watchtower keeps renewing this note, for the signers without a bitcoind. It expires, because the operator
+/// may remove the watchtower.
+pub fn reserve_is_awaited() -> Note<()> {
+    Note::at(Purpose::of(b"precaution", b"reserve-is-awaited"))
+}

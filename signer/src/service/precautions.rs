@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use bitcoin::Network;
 use holdfast_ops::outage::Outage;
 use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error};
 use tokio::{task, time};
@@ -11,6 +12,7 @@ use crate::{
     rules::{
         notes::{CURRENT, Raised},
         precautions,
+        spending::{Books, approval::DAY_MS},
     },
     seed::backup::BackupStatus,
 };
@@ -39,7 +41,8 @@ impl SignerCore {
     }
 
     pub(super) fn reserve_lacks_funds(&self) -> bool {
-        self.awaits_reserve() && self.guard.channel_count() == 0
+        let another_awaits = || self.guard.look(|draft| precautions::reserve_is_awaited().get(draft).is_some());
+        (self.awaits_reserve() || another_awaits()) && self.guard.channel_count() == 0
     }
 
     /// Returns whether the node has taken all precautions.
@@ -49,11 +52,8 @@ impl SignerCore {
             return Ok(false);
         }
         self.note_backup()?;
-        if self.awaits_reserve() && self.metrics.watch.reserve.get().unsigned_abs() >= FIRST_RESERVE_SAT {
-            self.guard.decide(|draft| {
-                precautions::reserve_was_funded().set(draft, Raised(true), CURRENT);
-                Ok(())
-            })?;
+        if self.awaits_reserve() {
+            self.note_reserve()?;
         }
         Ok(!self.seed_lacks_backup() && !self.awaits_reserve())
     }
@@ -74,6 +74,28 @@ impl SignerCore {
         }
     }
 
+    fn note_reserve(&self) -> Result<(), Error> {
+        let (awaited, funded) = (precautions::reserve_is_awaited(), precautions::reserve_was_funded());
+        let expires_soon = || self.guard.look(|draft| awaited.until_ms(draft) < draft.now_ms() + DAY_MS);
+        if self.metrics.watch.reserve.get().unsigned_abs() >= FIRST_RESERVE_SAT {
+            self.guard.decide(|draft| {
+                funded.set(draft, Raised(true), CURRENT);
+                awaited.remove(draft);
+                Ok(())
+            })
+        } else if self.network == Network::Bitcoin && self.guard.channel_count() == 0 && expires_soon() {
+            self.guard.decide(|draft| {
+                // Another watchtower may just have found the coins.
+                if !funded.is_raised(draft) {
+                    awaited.keep(draft, (), 2 * DAY_MS);
+                }
+                Ok(())
+            })
+        } else {
+            Ok(())
+        }
+    }
+
     fn awaits_reserve(&self) -> bool {
         self.metrics.watch.configured.get() > 0
             && !self.guard.look(|draft| precautions::reserve_was_funded().is_raised(draft))
@@ -82,8 +104,6 @@ impl SignerCore {
 
 #[cfg(test)]
 mod tests {
-    use bitcoin::Network;
-
     use super::*;
     use crate::{
         custody::SeedOnly,
@@ -100,6 +120,8 @@ mod tests {
             core.unwrap().with_watchtower(has_watchtower)
         };
         assert!(!start(false).reserve_lacks_funds());
+        start(true).note_precautions().unwrap();
+        assert!(start(false).reserve_lacks_funds(), "a signer without a bitcoind must speak for the watchtower");
 
         let core = start(true);
         for (sat, lacks) in [(0, true), (299_999, true), (300_000, false), (0, false)] {
@@ -109,5 +131,6 @@ mod tests {
         drop(core);
         // For minutes after a start, the signer does not know its reserve.
         assert!(!start(true).reserve_lacks_funds());
+        assert!(!start(false).reserve_lacks_funds());
     }
 }
