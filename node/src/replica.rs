@@ -330,6 +330,9 @@ impl Replica {
             preimages::Preimages { signers: self.signer.clone(), store: self.receipts.clone(), term }.hand_over(),
         );
         tasks.spawn(receipts::Receipts::new(self, term).collect(node.clone()));
+        if prepared.assumes_admins {
+            tasks.spawn(self.clone().grant_only_reading_once_held(node.clone()));
+        }
         tasks.spawn(keep_marks(node.clone(), heartbeat));
         *self.role.write().unwrap_or_else(PoisonError::into_inner) =
             Role::Leading { term, node: node.clone(), commits: prepared.times };

@@ -4,7 +4,7 @@
 //! the loaded node when it leads. If none is stored, the node has never had roles, and every operator is an admin.
 //! But a database that is empty or held after an earlier leader may have lost the roles, so operators may then only read.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use holdfast_api::Roles;
 use holdfast_leader::{LightningNode, Warm};
@@ -63,6 +63,16 @@ impl Replica {
              configuration"
         );
         self.operators.adopt(Roles::all_readers());
+    }
+
+    /// Does the same for a hold that begins later, as when a peer proves that the whole node is an old copy. Never ends.
+    pub(super) async fn grant_only_reading_once_held(self: Arc<Self>, node: Arc<LightningNode>) {
+        while node.restore().behind().is_none() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.grant_only_reading();
+        self.store_roles(&node).await;
+        std::future::pending().await
     }
 
     /// No leader deletes the record. If it vanishes, the database has lost it, and the roles that we know still hold.

@@ -75,6 +75,29 @@ async fn p8_a_replica_without_roles_grants_only_reading_after_its_database_is_lo
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_without_roles_grants_only_reading_once_it_turns_out_to_be_an_old_copy() -> Result<()> {
+    let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
+    let (replica, _) = scene.leader().await?;
+    replica.kill()?;
+    remove_table(replica.configuration(), "operators")?;
+    let database = scene.postgres().client().await?;
+    assert_eq!(database.execute("DELETE FROM holdfast.kv WHERE primary_namespace = 'operators'", &[]).await?, 1);
+    scene.start_replicas().await?;
+    scene.ok(&["forward", "disable"]);
+
+    scene.signer().kill()?;
+    scene.signer().run(&["guard", "mark-restored", "--yes"])?;
+    scene.signer().process().start()?;
+    let is_refused = async || {
+        let said = String::from_utf8_lossy(&scene.cli(&["forward", "disable"]).stderr).into_owned();
+        Ok(Probe::when(said.contains("add the table `[operators]`"), (), || said.clone()))
+    };
+    scene.wait_for("the admins to lose their role", PROMPT, is_refused).await?;
+    scene.skip_last_ledger_check();
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_replica_leads_while_its_original_is_down_and_then_hands_over() -> Result<()> {
     let scene = Scene::start(Deployment::builder().replicas(2).durable(false)).await?;
     let (original, copy) = (scene.leader().await?.0, scene.standby().await?);
