@@ -467,7 +467,8 @@ fn machines_one_step_apart_accept_each_other_while_the_authority_rotates() {
 fn the_databases_authority_takes_the_same_three_steps() {
     let folder = tempfile::tempdir().unwrap();
     let cluster = "[database]\nmachines = ['a', 'b', 'c']\narchive = '/archive'";
-    init(&folder, &format!("{}\n{cluster}", ONE_MACHINE.replace("localhost", "node"))).unwrap();
+    let tower = "[signer.bitcoind]\nurl = 'tower:1'\nlogin_file = 'watchtower.login'";
+    init(&folder, &format!("{}\n{cluster}\n{tower}", ONE_MACHINE.replace("localhost", "node"))).unwrap();
     let files = || ["a/postgres/ca.pem", "a/postgres/machine.pem"].map(|file| read(&folder, file));
     let mut steps = vec![files()];
     for _ in 0..3 {
