@@ -203,7 +203,12 @@ mod tests {
                 text.replace_range(start..end, "");
             }
             let config = parse(&text).unwrap();
-            let rules = RulesConfig { max_daily_loss_sat: None, daily_repayments_sat: None, ..config.rules.clone() };
+            let rules = RulesConfig {
+                max_daily_loss_sat: None,
+                daily_repayments_sat: None,
+                channel_places: None,
+                ..config.rules.clone()
+            };
             assert_eq!(PinnedRules::of(&config.rules), PinnedRules::of(&rules));
             assert_eq!(rules, RulesConfig::default(), "the limits shown are not the defaults");
             assert_eq!(config.confinement, ConfinementConfig::default(), "the confinement shown is not the default");

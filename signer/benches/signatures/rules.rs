@@ -133,7 +133,7 @@ impl Bench {
     fn new() -> Self {
         let rules = RulesConfig {
             max_daily_loss_sat: Some(1_000_000_000),
-            channel_places: 1_000_000,
+            channel_places: Some(1_000_000),
             ..RulesConfig::default()
         };
         let store = Arc::new(Sizes::default());

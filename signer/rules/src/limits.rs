@@ -15,6 +15,7 @@ pub(crate) const MOST_BLOCKS: u32 = 2 * 2016;
 const BOUND_SAT: u64 = 25_000_000;
 /// By default, incoming payments may repay this many times the bound in a day.
 const REPAID_BOUNDS: u64 = 4;
+const PLACES: u64 = 32;
 
 /// The `[rules]` of the signer's configuration. Each limit is optional; an unknown name is an error.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
@@ -27,8 +28,8 @@ pub struct RulesConfig {
     /// it with [`Self::repayments_sat`].
     pub daily_repayments_sat: Option<u64>,
     /// `loss-bound`: how many channels may be open beside those that operators without a cap have ordered.
-    /// Each takes one place for each 128 HTLC slots.
-    pub channel_places: u64,
+    /// Each takes one place for each 128 HTLC slots. Read it with [`Self::places`].
+    pub channel_places: Option<u64>,
     /// `commitment-feerate`: the highest fee of a commitment or a close, for each 128 HTLC slots.
     pub max_commitment_fee_sat: u64,
     /// `loss-bound`: the signer assumes that this fee rate is enough to confirm a transaction.
@@ -87,7 +88,7 @@ impl Default for RulesConfig {
         Self {
             max_daily_loss_sat: None,
             daily_repayments_sat: None,
-            channel_places: 32,
+            channel_places: None,
             max_commitment_fee_sat: closing::MAX_COMMITMENT_FEE_SAT,
             defended_fee_rate_sat_per_vb: closing::DEFENDED_SAT_PER_VB,
             max_records_mb: 1280,
@@ -117,6 +118,11 @@ impl RulesConfig {
     /// Returns the daily limit on repayments. An approval policy can lower the default.
     pub fn repayments_sat(&self) -> u64 {
         self.daily_repayments_sat.unwrap_or(self.bound_sat().saturating_mul(REPAID_BOUNDS))
+    }
+
+    /// Returns the number of places for channels.
+    pub fn places(&self) -> u64 {
+        self.channel_places.unwrap_or(PLACES)
     }
 
     /// Fails with the first destination that belongs to another network.
@@ -168,7 +174,7 @@ mod tests {
     #[test]
     fn the_default_bound_keeps_the_limits_on_fees_whole() {
         let usual = RulesConfig::default();
-        assert_eq!((usual.bound_sat(), usual.repayments_sat(), usual.channel_places), (25_000_000, 100_000_000, 32));
+        assert_eq!((usual.bound_sat(), usual.repayments_sat(), usual.places()), (25_000_000, 100_000_000, 32));
         for sat in [0, 1_250_000, 1_250_001, 100_000_007] {
             let rules = RulesConfig { onchain_daily_fee_sat: sat, ..usual.clone() };
             assert_eq!(Bound::of(&rules).budgets().fees_sat, [sat, DAILY_FEES_SAT[1]]);

@@ -52,7 +52,7 @@ fn limit(rule: Rule) -> String {
             "`max_daily_loss_sat`: {}, `daily_repayments_sat`: {}, `channel_places`: {}, `defended_fee_rate_sat_per_vb`: {}",
             limits.bound_sat(),
             limits.repayments_sat(),
-            limits.channel_places,
+            limits.places(),
             limits.defended_fee_rate_sat_per_vb
         ),
         Rule::FundingMax => format!("`daily_funding_sat`: {}", limits.daily_funding_sat),

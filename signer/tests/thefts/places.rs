@@ -21,7 +21,7 @@ pub fn with_places(places: u64) -> World {
 }
 
 pub fn set_places(world: &mut World, places: u64) {
-    world.rules.channel_places = places;
+    world.rules.channel_places = Some(places);
     world.restart();
 }
 
@@ -179,7 +179,7 @@ fn a_channel_without_anchors_needs_a_pass_and_counts_with_its_capacity() {
 }
 
 /// Restarts the signer with these places, on a guard that version 0.8 has used last.
-fn upgrade(world: &mut World, places: u64) {
+fn upgrade(world: &mut World, places: Option<u64>) {
     world.rules.channel_places = places;
     world.with_guard(|guard| {
         let forgotten = guard.decide(|draft| {
@@ -196,11 +196,13 @@ fn channels_that_are_older_than_the_limits_keep_their_terms() {
     let confirmed = [true, false].map(|anchors| world.open(false, anchors, 0, BTC));
     let unconfirmed = world.register(world.next_channel(false, false, 0, BTC / 10)).unwrap();
     world.agree(unconfirmed, |terms| terms).unwrap();
-    upgrade(&mut world, 0);
+    upgrade(&mut world, None);
     world.fund(unconfirmed);
     for of in confirmed.into_iter().chain([unconfirmed]) {
         world.agree(of, often(130, |terms| terms.incoming(9, 1))).unwrap();
     }
+    assert_eq!(free_places(&world), 32);
+    set_places(&mut world, 0);
     assert!((BTC + BTC / 2..2 * BTC).contains(&closing_cost_sat(&world)));
     let new = peers(&mut world, BTC);
     world.restart();
@@ -212,8 +214,24 @@ fn he_waits_for_an_upgrade_with_channels_that_have_no_place() {
     let mut world = with_places(1);
     let [placed, surplus] = [(); 2].map(|()| peers(&mut world, BTC));
     offer(&mut world, placed).unwrap();
-    upgrade(&mut world, 1);
+    upgrade(&mut world, Some(1));
     stopped_by("loss-bound", offer(&mut world, surplus));
+}
+
+#[test]
+fn he_waits_for_an_upgrade_with_a_channel_that_has_no_anchors() {
+    // Either the file or a channel with a place shows that the limit has applied before.
+    for places in [Some(32), None] {
+        let mut world = with_places(32);
+        if places.is_none() {
+            let placed = peers(&mut world, BTC);
+            offer(&mut world, placed).unwrap();
+        }
+        let refused = world.open(false, false, 0, BTC);
+        stopped_by("loss-bound", offer(&mut world, refused));
+        upgrade(&mut world, places);
+        stopped_by("loss-bound", offer(&mut world, refused));
+    }
 }
 
 #[test]
@@ -221,7 +239,7 @@ fn an_older_channel_that_is_never_funded_leaves_the_closing_cost() {
     let mut world = as_installed();
     let shown_sat = closing_cost_sat(&world);
     declared(&mut world, 128, false, BTC);
-    upgrade(&mut world, 32);
+    upgrade(&mut world, None);
     assert!(closing_cost_sat(&world) > shown_sat);
     world.move_clock(15 * 24);
     world.ignore_alarms(1);

@@ -50,7 +50,7 @@ pub fn roomy_rules() -> RulesConfig {
     RulesConfig {
         max_daily_loss_sat: Some(1000 * 100_000_000),
         daily_repayments_sat: Some(1000 * 100_000_000),
-        channel_places: 10_000,
+        channel_places: Some(10_000),
         ..RulesConfig::default()
     }
 }

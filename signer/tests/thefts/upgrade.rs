@@ -68,7 +68,7 @@ fn payments_closes_and_alarms_continue_after_an_upgrade() {
 fn open_channels_need_no_place_after_an_upgrade_and_count_in_the_closing_cost() {
     let (mut world, [payer, ..]) = history();
     world.rules.max_daily_loss_sat = Some(25_000_000);
-    world.rules.channel_places = 0;
+    world.rules.channel_places = Some(0);
     world.while_stopped(|world| world.store = earlier_guard());
     world.agree(payer, |terms| terms.incoming(3, SAT)).unwrap();
     assert!(closing_cost_sat(&world) >= 4 * 1_000_000, "deposits can fill each of the four channels");

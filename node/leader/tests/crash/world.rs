@@ -402,5 +402,5 @@ impl World {
 
 /// The default rules, with places for all the channels that a run may open.
 pub fn rules() -> RulesConfig {
-    RulesConfig { channel_places: 1000, ..RulesConfig::default() }
+    RulesConfig { channel_places: Some(1000), ..RulesConfig::default() }
 }

@@ -25,6 +25,8 @@ pub struct Bound {
     pub sat: u64,
     pub(crate) daily_repayments_sat: u64,
     pub(crate) channel_places: u64,
+    /// Whether the file sets the places. If so, version 0.8 has applied them too.
+    pub(crate) names_places: bool,
     pub(crate) max_commitment_fee_sat: u64,
     /// The bound holds while these fees are enough.
     pub(crate) prices: Prices,
@@ -38,7 +40,8 @@ impl Bound {
         Self {
             sat: rules.bound_sat(),
             daily_repayments_sat: rules.repayments_sat(),
-            channel_places: rules.channel_places,
+            channel_places: rules.places(),
+            names_places: rules.channel_places.is_some(),
             max_commitment_fee_sat: rules.max_commitment_fee_sat,
             prices: Prices::at(rules.defended_fee_rate_sat_per_vb),
             records_mb: rules.max_records_mb.into(),

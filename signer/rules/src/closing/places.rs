@@ -32,8 +32,9 @@ pub(crate) fn begin(books: &mut dyn Books) {
     }
     begun.set(books, (), CURRENT);
     let all = books.channel_ids();
-    // Version 0.8 wrote no such note, but gave places only if it had a limit.
-    if all.iter().any(|keys_id| books.channel(keys_id).closing.admission == Some(Admission::Placed)) {
+    // Version 0.8 wrote no such note, but applied places if its file set them. A channel that it has refused stays refused.
+    let is_placed = |keys_id| books.channel(keys_id).closing.admission == Some(Admission::Placed);
+    if books.bound().names_places || all.iter().any(is_placed) {
         return;
     }
     for keys_id in all {

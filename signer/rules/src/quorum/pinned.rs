@@ -30,7 +30,7 @@ impl PinnedRules {
         let RulesConfig {
             max_daily_loss_sat: _,
             daily_repayments_sat: _,
-            channel_places,
+            channel_places: _,
             max_commitment_fee_sat,
             defended_fee_rate_sat_per_vb,
             holder_contest_delay,
@@ -51,7 +51,7 @@ impl PinnedRules {
         let ceilings = [
             (BOUND, rules.bound_sat()),
             (REPAYMENTS, rules.repayments_sat()),
-            (PLACES, channel_places),
+            (PLACES, rules.places()),
             (COMMITMENT_FEE, max_commitment_fee_sat),
             ("holder_contest_delay.max", holder_contest_delay.max.into()),
             ("counterparty_contest_delay.max", counterparty_contest_delay.max.into()),
@@ -176,7 +176,8 @@ mod tests {
     fn a_policy_of_version_0_5_can_pin_the_newer_settings() {
         const NEWER: [&str; 3] = [REPAYMENTS, PLACES, COMMITMENT_FEE];
         // These are above today's defaults, and such a signer must still start.
-        let rules = RulesConfig { daily_repayments_sat: Some(1 << 40), channel_places: 1000, ..RulesConfig::default() };
+        let rules =
+            RulesConfig { daily_repayments_sat: Some(1 << 40), channel_places: Some(1000), ..RulesConfig::default() };
         let signers = PinnedRules::of(&rules);
         let mut former = signers.clone();
         former.ceilings.retain(|name, _| !NEWER.contains(&name.as_str()));

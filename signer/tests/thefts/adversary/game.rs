@@ -252,7 +252,7 @@ impl Game {
         let mut world = World::new(setup.allowance_sat);
         world.rules.max_daily_loss_sat = Some(setup.bound_sat);
         world.rules.defended_fee_rate_sat_per_vb = setup.defended_sat_per_vb as u32;
-        world.rules.channel_places = setup.places;
+        world.rules.channel_places = Some(setup.places);
         world.has_watchtower = true;
         world.inherits_channels = false;
         world.daily_orders_sat = setup.cap_sat;

@@ -243,7 +243,7 @@ fn p9_the_channels_of_peers_take_no_room_in_the_bound() {
 
 #[test]
 fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
-    with_world(2, RulesConfig { channel_places: 8, ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
         world.ours.chain.events.channels.dialer.add(world.peers[1].id, "127.0.0.1:1");
         for (link, channels) in [(0, 6), (1, 8)] {
             for _ in 0..5 {
@@ -264,7 +264,7 @@ fn p9_a_strangers_unconfirmed_channels_leave_places_for_a_named_peer() {
 
 #[test]
 fn p9_small_channels_leave_places_for_a_peer_with_a_large_confirmed_one() {
-    with_world(2, RulesConfig { channel_places: 8, ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: Some(8), ..super::rules() }, |world, heard| {
         let opens = |world: &mut World, link, more_sat| {
             let before = world.channels_of(OURS).len();
             world.open_larger(link, false, more_sat);
@@ -286,7 +286,7 @@ fn p9_small_channels_leave_places_for_a_peer_with_a_large_confirmed_one() {
 
 #[test]
 fn a_channel_takes_one_place_however_many_htlcs_its_peer_accepts() {
-    with_world(2, RulesConfig { channel_places: 32, ..super::rules() }, |world, heard| {
+    with_world(2, RulesConfig { channel_places: Some(32), ..super::rules() }, |world, heard| {
         let mut config = world.peers[0].manager.get_current_config();
         config.channel_handshake_config.our_max_accepted_htlcs = 483;
         world.peers[0].manager.set_current_config(config);
