@@ -3,7 +3,6 @@
 use std::time::{Duration, Instant};
 
 use super::*;
-use crate::rules::bound::Bound;
 
 #[test]
 fn the_signer_reports_its_usage_at_once_and_its_growth_after_a_day() {
@@ -13,13 +12,11 @@ fn the_signer_reports_its_usage_at_once_and_its_growth_after_a_day() {
     let start = Instant::now();
     core.measure(start);
     let first = core.growth();
-    assert_eq!(first.records_percent, None);
+    assert_eq!(first.records_percent, Some(v1::Usage { used: 0, limit: 100, growth_per_day: None }));
     for usage in [first.disk_bytes.unwrap(), first.memory_bytes.unwrap()] {
         assert!(usage.used < usage.limit && usage.growth_per_day.is_none(), "{usage:?}");
     }
 
-    let rules = toml::from_str("max_daily_loss_sat = 10000000").unwrap();
-    core.guard.set_bound(Bound::of(&rules));
     for hour in 1..=28 {
         core.measure(start + Duration::from_secs(hour * 3600));
     }
