@@ -83,6 +83,7 @@ async fn fee_rates_come_from_blocks_with_newer_and_older_bitcoinds() {
         });
         config.bitcoind[0].url = bitcoind.address.to_string().parse().unwrap();
         let client = Bitcoind::start(Network::Bitcoin, &config.bitcoind, &tokio::runtime::Handle::current()).unwrap();
+        client.resume(None);
         timeout(Duration::from_secs(30), async { while client.ready().await.is_err() {} }).await.unwrap();
         let fees = FeeEstimates::new(Network::Bitcoin);
         fees.refresh(&client).await.unwrap();
