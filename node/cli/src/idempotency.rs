@@ -31,6 +31,10 @@ impl Once {
         if is_given && !files.has(&key.0) {
             return Ok(key);
         }
+        if let Err(error) = files.folder() {
+            tell_key(&key, &error, cluster.interactive);
+            return Ok(key);
+        }
         let command = format!("{} {command}", cluster.info().await?.node_id);
         if is_given {
             files.resume(&command, &key.0);

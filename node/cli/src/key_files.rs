@@ -49,11 +49,17 @@ impl KeyFiles {
         Self { folder: state.map(|state| state.join("holdfast").join("unfinished")), own: Arc::default() }
     }
 
-    /// Stores the key of this run, unless an equal command is unfinished.
-    pub fn begin(&self, command: &str, key: &str) -> io::Result<Option<Unfinished>> {
+    /// Returns the folder, and creates it if it is missing.
+    pub fn folder(&self) -> io::Result<&Path> {
         let folder =
             self.folder.as_deref().ok_or_else(|| io::Error::other("neither XDG_STATE_HOME nor HOME is set"))?;
         DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+        Ok(folder)
+    }
+
+    /// Stores the key of this run, unless an equal command is unfinished.
+    pub fn begin(&self, command: &str, key: &str) -> io::Result<Option<Unfinished>> {
+        let folder = self.folder()?;
         let ending = ending(command);
         for entry in fs::read_dir(folder)? {
             let entry = entry?;
