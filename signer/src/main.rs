@@ -63,9 +63,9 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     VerifyShare(verify_share::Args),
     /// Restore the keys from backup shares
     Restore(restore::Args),
-    /// Make this signer work again after its disk, its token or its guard was lost
+    /// Make this signer work again after its disk, its token or its database was lost
     Recover(recover::Args),
-    /// Check that the keys belong to this node, and that the guard is intact
+    /// Check that the keys belong to this node, and that the signer database is intact
     Check(check::Args),
     /// Show the configured backend and the files on disk, without opening any key
     List(list::Args),
@@ -89,22 +89,22 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     Resume(pause::ResumeArgs),
     /// Revoke a certificate at every signer of the node
     Revoke(revoke::Args),
-    /// Show or set how much the node may spend each day without an operator's order
+    /// Show or set how much the node may spend each day without a signed authorisation
     #[command(subcommand)]
     Limits(limits::Command),
-    /// Allow one request that exceeded a limit
+    /// Give a one-time override for a request that exceeded a limit
     Allow(allow::Args),
     /// Add this host as a signer of an existing node
     Join(join::Args),
-    /// Show, export or verify the journal: who asked for what, and the verdict
+    /// Show, export or verify the audit log (journal): who asked for what, and the verdict
     #[command(subcommand)]
     Journal(journal::Command),
-    /// Manage the guard, the record of what was signed
+    /// Manage the signer database (guard), the record of what was signed
     #[command(subcommand)]
     Guard(guard::Command),
     /// Recover the node's funds without the replicas: close all channels, and claim your outputs
     Rescue(rescue::Args),
-    /// Manage the coins with which the watchtower pays its fees
+    /// Manage the UTXOs with which the watchtower pays its fees
     #[command(subcommand)]
     Reserve(reserve::Command),
     /// Print the default configuration, with explanations

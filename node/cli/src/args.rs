@@ -35,9 +35,9 @@ pub enum Command {
     ///
     /// Exits with 69 if a part does not work, with 78 if there is a risk, and otherwise with 0.
     Doctor(doctor::Doctor),
-    /// Exercise each protection: the signers, their rehearsals, a handover and back, and an alert
+    /// Exercise each protection: the signers, their self-tests, a planned switchover and back, and an alert
     ///
-    /// Moves no money. Payments pause for a moment at each handover. Exits with 69 if a step fails.
+    /// Moves no money. Payments pause for a moment at each switchover. Exits with 69 if a step fails.
     Drill(crate::commands::drill::Drill),
     /// After a loss: look at what is left, say what will come back, and recover it
     ///
@@ -55,7 +55,7 @@ pub enum Command {
     /// Open several channels at once, or from a cold wallet
     #[command(subcommand)]
     Funding(funding::Command),
-    /// Back up the list of channels, and recover funds with it
+    /// Export a static channel backup, and recover funds with it
     #[command(subcommand)]
     ChannelBackup(channel_backup::Command),
     /// Continue after the database was restored from a backup, or lost
@@ -64,7 +64,7 @@ pub enum Command {
     /// List payments that the node forwarded for others, and turn forwarding on or off
     #[command(subcommand)]
     Forward(forward::Command),
-    /// List the fronts that hold the connections to peers, and cut one off
+    /// List the peer proxies (fronts) that hold the connections to peers, and cut one off
     #[command(subcommand, visible_alias = "fronts")]
     Front(front::Command),
     /// Show the public network, and find routes in it
@@ -82,7 +82,7 @@ pub enum Command {
     /// Create, list and disable BOLT 12 offers
     #[command(subcommand)]
     Offer(offer::Command),
-    /// Approve orders that wait, or sign orders for programs that call the API
+    /// Approve authorisations (orders) that wait, or sign them for programs that call the API
     #[command(subcommand)]
     Order(order::Command),
     /// Send, probe and list payments
@@ -94,7 +94,7 @@ pub enum Command {
     /// Show the peers and payments that are set aside because they crashed the node, and take them back
     #[command(subcommand)]
     Quarantine(crate::commands::quarantine::Command),
-    /// Show or set how many people must approve an order
+    /// Show or set how many people must approve a signed authorisation
     #[command(subcommand)]
     Policy(policy::Command),
     /// Create and claim BOLT 12 refunds

@@ -21,8 +21,8 @@ use time::{
 
 use super::{failure::Failure, keys, node_id};
 
-/// These commands read the guard's store themselves. They open the keys to verify each page, and do not disturb running
-/// signers.
+/// These commands read the signer database themselves. They open the keys to verify each page, and do not disturb
+/// running signers.
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// Print the newest entries

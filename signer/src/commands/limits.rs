@@ -9,7 +9,7 @@ use super::{connection::Connection, failure::Failure};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Show the loss bound and the daily allowance, and how much of each is used
+    /// Show the daily loss limit and the daily limit without authorisation, and how much of each is used
     #[command(after_help = "\
 Example:
   holdfast-signer limits show --cert operator-alice.pem --key operator-alice.key --ca ca.pem")]
@@ -17,7 +17,7 @@ Example:
         #[command(flatten)]
         connection: Connection,
     },
-    /// Set the daily allowance, for all signers of the node at once
+    /// Set the daily limit without authorisation, for all signers of the node at once
     #[command(after_help = "\
 Example:
   holdfast-signer limits set --daily-allowance 2000000sat \\
@@ -27,8 +27,8 @@ docs/how-to/limits.md says what counts, and how much to allow.")]
     Set {
         #[command(flatten)]
         connection: Connection,
-        /// How much the node may spend each day without an operator's order. `default` means 5 % of the loss bound.
-        /// Without one, it means 5 % of your balance in channels, and at least 100000sat
+        /// How much the node may spend each day without a signed authorisation. `default` means 5 % of the daily loss
+        /// limit. Without one, it means 5 % of your balance in channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,
     },

@@ -27,7 +27,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
         config: PathBuf,
     },
-    /// Move the reserve's confirmed coins to the node's wallet
+    /// Move the reserve's confirmed UTXOs to the node's wallet
     Withdraw(WithdrawArgs),
 }
 

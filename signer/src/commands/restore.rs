@@ -12,7 +12,7 @@ use super::{
     share,
 };
 
-/// Restores the seed, but not the old signer's guard. Channels that were open cannot continue. After a loss, use
+/// Restores the seed, but not the old signer's database. Channels that were open cannot continue. After a loss, use
 /// `recover` instead.
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -27,7 +27,7 @@ pub struct Args {
     /// The node id that you expect. Without it, the command prints the node id and changes nothing
     #[arg(long, value_name = "ID")]
     expect_node_id: Option<PublicKey>,
-    /// Create a new node from the seed, to recover the on-chain coins of a node whose key was made in a token that is
+    /// Create a new node from the seed, to recover the on-chain funds of a node whose key was made in a token that is
     /// lost
     #[arg(long)]
     as_another_node: bool,

@@ -13,7 +13,7 @@ use crate::{
 
 #[derive(Clone, Copy, Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show which replica leads, how each one answers, and the latest takeovers
+    /// Show which replica leads, how each one answers, and the latest failovers
     Show,
     /// Let another replica lead, once payments in flight have finished
     Handover,

@@ -32,7 +32,8 @@ pub struct Recover {
     /// A peer that you had a channel with, and that may keep a list of all channels. Can be repeated
     #[arg(long = "peer", value_name = "ID@HOST:PORT")]
     peers: Vec<PeerAddress>,
-    /// A block from before the node's first coin or channel, to shorten the search [default: 900000 on bitcoin, else 0]
+    /// A block from before the node's first deposit or channel, to shorten the search [default: 900000 on bitcoin, else
+    /// 0]
     #[arg(long, value_name = "HEIGHT", value_parser = clap::value_parser!(i32).range(0..))]
     from_height: Option<i32>,
     /// Only show what is left to do, and the progress

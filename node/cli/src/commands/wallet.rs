@@ -114,12 +114,12 @@ pub enum Command {
         #[command(flatten)]
         once: Once,
     },
-    /// Merge the smallest coins into one, so that later transactions need fewer
+    /// Merge the smallest UTXOs into one, so that later transactions need fewer
     Consolidate {
         /// Fee rate of the transaction [default: bitcoind's estimate for twelve blocks]
         #[arg(long, value_name = "SAT/VB")]
         fee_rate: Option<FeeRate>,
-        /// Merge at most this many coins, up to 1400 [default: 500]
+        /// Merge at most this many UTXOs, up to 1400 [default: 500]
         #[arg(long, value_name = "COUNT")]
         max_coins: Option<i32>,
         /// Send nothing if the fee would be higher

@@ -9,7 +9,7 @@ use super::super::{bitcoind::BitcoindArgs, confirm::ask, failure::Failure, node_
 
 /// Use it if the signers refuse new blocks for good: after a reorganisation of more than 144 blocks, after a hijacked
 /// replica has shown them another chain, or if bitcoind has pruned blocks that they need. Stop the replicas first, and
-/// the signer if it keeps the guard on its own disk.
+/// the signer if it keeps its database on its own disk.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example:

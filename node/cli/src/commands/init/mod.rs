@@ -64,17 +64,17 @@ A node on several machines:
 
 You can run it again. It keeps keys and passwords, and renews certificates in their last 90 days.")]
 pub struct Init {
-    /// The description of the machines [default: machines.toml in the folder of --out]
+    /// The file that lists the machines [default: machines.toml in the folder of --out]
     #[arg(value_name = "FILE", conflicts_with = "here")]
     description: Option<PathBuf>,
-    /// Print a description, with explanations
+    /// Print an example of machines.toml, with explanations
     #[arg(long, conflicts_with_all = ["description", "here"])]
     example: bool,
-    /// Replace these now, separated by commas. The authority takes three runs: install every folder after each
+    /// Replace these now, separated by commas. The CA (`authority`) takes three runs: install every folder after each
     #[arg(long, value_name = "WHAT", value_delimiter = ',', conflicts_with_all = ["example", "adopt"])]
     rotate: Vec<Rotation>,
-    /// Let install.sh replace the configurations in this copy of a machine's /etc/holdfast, and write a description from them if
-    /// there is none; may be repeated
+    /// Let install.sh replace the configurations in this copy of a machine's /etc/holdfast, and write a machines.toml
+    /// from them if there is none; may be repeated
     #[arg(long, value_name = "HOST=DIR", value_parser = adopt::machine, conflicts_with_all = ["here", "example"])]
     adopt: Vec<(String, PathBuf)>,
     /// The adopted node's folder from `holdfast pki init` [default: authority in the folder of --out]
