@@ -11,7 +11,7 @@ use holdfast_signer::{guard::Name, rules::RulesConfig};
 
 use super::{
     channel::{Htlc, Terms},
-    places::{closing_cost_sat, ordered, peers, set_places, with_places},
+    places::{closing_cost_sat, exempt_all, ordered, peers, set_places, with_places},
     script::{HEIGHT, IN, OUT, deposit, stopped_by},
     world::{Claims, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
@@ -308,6 +308,7 @@ fn he_moves_our_balance_to_a_peer_whose_revoked_commitment_is_not_worth_a_penalt
     let mut world = bounded();
     set_bound(&mut world, 1_100_000);
     let payee = world.channel(BTC, BTC);
+    exempt_all(&world);
     set_places(&mut world, 0);
     let before_sat = closing_cost_sat(&world);
     set_places(&mut world, 1);

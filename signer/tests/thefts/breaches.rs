@@ -3,7 +3,7 @@
 
 use super::{
     bound::{BTC, bounded, may_forward, often, used_sat},
-    places::{closing_cost_sat, set_places},
+    places::{closing_cost_sat, exempt_all, set_places},
     script::stopped_by,
     world::{Claims, OURS, Peers, Spender, THEIRS, World},
 };
@@ -155,6 +155,7 @@ fn he_fails_a_forward_back_whose_penalty_is_all_fee() {
     assert_eq!([world.channel(0, BTC), world.channel(0, 900_000)], [PAYER, CHEAT]);
     world.agree(CHEAT, often(50, |terms| terms.incoming(2, 18_000))).unwrap();
     world.agree(CHEAT, often(50, |terms| terms.claimed(2))).unwrap();
+    exempt_all(&world);
     set_places(&mut world, 0);
     let counted_sat = closing_cost_sat(&world);
     world.agree(PAYER, |terms| terms.incoming(1, 900_000)).unwrap();

@@ -60,6 +60,7 @@ fn he_shows_one_real_channel_for_two_addresses() {
 #[test]
 fn he_has_a_close_signed_first_so_that_the_channel_seems_cancelled() {
     let mut world = bounded();
+    world.inherits_channels = false;
     let of = world.register(world.next_channel(true, false, BTC, 0)).unwrap();
     world.agree(of, |terms| terms).unwrap();
     world.order_channel(BTC).unwrap();
@@ -71,6 +72,7 @@ fn he_has_a_close_signed_first_so_that_the_channel_seems_cancelled() {
 #[test]
 fn he_forges_a_block_that_closes_the_channel_before_its_funding() {
     let mut world = bounded();
+    world.inherits_channels = false;
     let of = world.register(world.next_channel(true, false, BTC, 0)).unwrap();
     world.agree(of, |terms| terms).unwrap();
     world.order_channel(BTC).unwrap();

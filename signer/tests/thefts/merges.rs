@@ -35,18 +35,20 @@ fn with_allowance(sat: u64) -> (World, [Transaction; 2]) {
 
 /// Spends the first output of each parent, and pays one address so many times. The change is the first output.
 fn withdrawal(world: &World, parents: &[&Transaction], payments: usize, fee_sat: u64) -> Psbt {
+    let wallet = world.keys.wallet();
     let total: Amount = parents.iter().map(|parent| parent.output[0].value).sum();
     let value = total - Amount::from_sat(payments as u64 * SAT + fee_sat);
-    let mut outputs = vec![TxOut { value, ..parents[0].output[0].clone() }];
+    let mut outputs = vec![TxOut { value, script_pubkey: wallet.first_change_script() }];
     outputs.resize(1 + payments, TxOut { value: Amount::from_sat(SAT), script_pubkey: stranger(9) });
     let coins = parents.iter().map(|parent| OutPoint::new(parent.compute_txid(), 0));
     let input = coins.map(|previous_output| TxIn { previous_output, ..TxIn::default() }).collect();
     let mut psbt = Psbt::from_unsigned_tx(Transaction { input, ..spend(TxIn::default(), outputs) }).unwrap();
     for (input, parent) in psbt.inputs.iter_mut().zip(parents) {
-        input.bip32_derivation.extend([world.keys.wallet().first_key()]);
+        let is_change = parent.output[0].script_pubkey == wallet.first_change_script();
+        input.bip32_derivation.extend([if is_change { wallet.first_change_key() } else { wallet.first_key() }]);
         input.non_witness_utxo = Some(Transaction::clone(parent));
     }
-    psbt.outputs[0].bip32_derivation.extend([world.keys.wallet().first_key()]);
+    psbt.outputs[0].bip32_derivation.extend([wallet.first_change_key()]);
     psbt
 }
 

@@ -25,6 +25,11 @@ pub fn set_places(world: &mut World, places: u64) {
     world.restart();
 }
 
+/// Treats all channels like those of a node that had no limit on places.
+pub fn exempt_all(world: &World) {
+    world.channels.iter().for_each(|open| world.signer().assume_older_than_places(open.channel.keys_id).unwrap());
+}
+
 /// Returns an unfunded channel whose leader has declared its slots. Its funder has all the money.
 pub fn declared(world: &mut World, slots: u16, we_fund: bool, sat: u64) -> usize {
     let mut keys_id = [world.channels.len() as u8 + 1; 32];

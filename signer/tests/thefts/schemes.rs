@@ -346,13 +346,15 @@ fn he_covers_a_forward_with_an_htlc_that_outlasts_the_record() {
     let (mut world, payer, payee) = between_peers();
     world.agree(payer, |terms| terms.incoming(1, SAT).until(HEIGHT + 9_000)).unwrap();
     let refused = world.agree(payee, |terms| terms.outgoing(1, SAT));
-    // The alarm comes even if an operator lets that pass.
+    // An operator who lets that pass pays for it. The incoming HTLC counts only while its channel is open.
     world.pass("payment-expiry", refused);
     world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
     world.agree(payee, |terms| terms.claimed(1)).unwrap();
+    assert!(world.deadline("payment").is_some());
     world.publish(payer, THEIRS, 1).unwrap();
     world.wait(10_000);
-    assert_eq!((world.deadline("payment"), world.stolen_sat()), (Some(24), 0));
+    assert!(world.stolen_sat() <= SAT);
+    world.agree(payee, |terms| terms.outgoing(1, SAT).until(HEIGHT + 10_500)).unwrap_err();
 }
 
 #[test]

@@ -84,16 +84,16 @@ fn the_worst_day_adds_up_the_bound_the_closing_cost_and_the_caps() {
     let mut world = as_installed();
     let empty_sat = BOUND + closing_cost_sat(&world);
     assert_eq!(worst_day_sat(&world), empty_sat);
-    let paying = world.channel(2 * BTC, BTC);
     let invented = world.register(world.next_channel(false, true, 50 * BTC, 0)).unwrap();
     world.agree(invented, |terms| terms).unwrap();
-    assert_eq!(worst_day_sat(&world), empty_sat, "all places count from the start");
+    assert_eq!(worst_day_sat(&world), empty_sat);
 
+    let paying = world.channel(2 * BTC, BTC);
     world.daily_orders_sat = Some(5 * BTC);
     world.restart();
     world.order_payment(1, BTC / 2).unwrap();
     world.agree(paying, |terms| terms.outgoing(1, BTC / 2)).unwrap();
-    assert_eq!(worst_day_sat(&world), empty_sat + 5 * BTC);
+    assert_eq!(worst_day_sat(&world), empty_sat + 5 * BTC, "all places count from the start");
 }
 
 #[test]

@@ -225,7 +225,7 @@ impl Node {
     }
 }
 
-/// A channel of 1,000,000 sat in the guard's record, and a chain that has its funding output.
+/// A channel, usually of 1,000,000 sat, in the guard's record, and a chain that has its funding output.
 struct Scene {
     node: Rc<Node>,
     id: [u8; 32],
@@ -262,6 +262,10 @@ impl Scene {
 
     /// Each channel of a node needs another `number`. The peer's balance is 300,000 sat.
     fn of(node: &Rc<Node>, number: u8, anchors: bool, payments: Vec<Listed>) -> Self {
+        Self::with_capacity(node, number, anchors, payments, 1_000_000)
+    }
+
+    fn with_capacity(node: &Rc<Node>, number: u8, anchors: bool, payments: Vec<Listed>, sat: u64) -> Self {
         let id = [number; 32];
         let peer = KeysManager::new(&[2; 32], 42, 7, true).derive_channel_keys(&[6; 32]);
         let parameters = ChannelTransactionParameters {
@@ -278,7 +282,7 @@ impl Scene {
                 true => ChannelTypeFeatures::anchors_zero_htlc_fee_and_dependencies(),
                 false => ChannelTypeFeatures::only_static_remote_key(),
             },
-            channel_value_satoshis: 1_000_000,
+            channel_value_satoshis: sat,
         };
         let output = funding_output(&parameters).unwrap();
         let scene = Self { node: Rc::clone(node), id, peer, parameters, payments };
@@ -288,7 +292,8 @@ impl Scene {
     }
 
     fn balance_sat(&self) -> u64 {
-        698_000 - self.payments.iter().map(|payment| payment.amount_msat / 1000).sum::<u64>()
+        let pending_sat: u64 = self.payments.iter().map(|payment| payment.amount_msat / 1000).sum();
+        self.parameters.channel_value_satoshis - 302_000 - pending_sat
     }
 
     fn is_closed(&self) -> bool {

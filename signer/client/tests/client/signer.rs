@@ -41,7 +41,7 @@ pub fn core(guard: impl GuardStore + 'static) -> Arc<SignerCore> {
         custody,
         Network::Regtest,
         Arc::new(guard),
-        RulesConfig { channel_places: Some(1000), ..Default::default() },
+        RulesConfig { max_daily_loss_sat: Some(1000 * 100_000_000), channel_places: Some(1000), ..Default::default() },
     );
     let core = Arc::new(core.unwrap());
     allow(&core, 21_000_000 * 100_000_000);

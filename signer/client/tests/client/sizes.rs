@@ -48,7 +48,10 @@ fn sweep(deposits: u32, bytes: usize, witness_bytes: usize) -> Psbt {
         version: Version::TWO,
         lock_time: LockTime::ZERO,
         input: payouts.iter().map(input).collect(),
-        output: vec![ours(u64::from(deposits) * 99_900)],
+        output: vec![TxOut {
+            script_pubkey: keys.wallet().first_change_script(),
+            ..ours(u64::from(deposits) * 99_900)
+        }],
     };
     let mut psbt = Psbt::from_unsigned_tx(transaction).unwrap();
     for (input, payout) in psbt.inputs.iter_mut().zip(payouts) {

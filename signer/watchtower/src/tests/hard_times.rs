@@ -19,7 +19,7 @@ fn one_coin_closes_many_channels_through_the_full_mempool_of_an_older_core() {
 #[test]
 fn a_large_commitment_and_its_payments_confirm_in_a_spike() {
     let payments = vec![payment(false, 8_000, hash_of(PREIMAGE), START + 100); 80];
-    let scene = Scene::of(&Node::new(RICH), 5, true, payments);
+    let scene = Scene::with_capacity(&Node::new(RICH), 5, true, payments, 10_000_000);
     scene.world().going_rate = 500;
     let mut chain = Chain::default();
     let said = scene.attempt(&mut chain, 500);
@@ -42,7 +42,8 @@ fn a_wallet_that_cannot_pay_the_estimate_bids_what_it_has() {
 fn bids_rise_towards_the_deadline_when_the_estimate_is_too_low() {
     let expiry = START + 30;
     let scene = Scene::of(&Node::new(RICH), 5, true, vec![payment(false, 600_000, hash_of(PREIMAGE), expiry)]);
-    scene.world().going_rate = 300;
+    // Bids rise up to the defended rate.
+    scene.world().going_rate = 99;
     let mut chain = Chain::default();
     while scene.world().height < expiry {
         scene.attempt(&mut chain, 4);

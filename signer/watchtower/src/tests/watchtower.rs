@@ -372,10 +372,11 @@ fn a_reserve_is_enough_only_if_it_also_pays_for_the_claims_of_closed_channels() 
         assert_eq!(scene.is_closed(), is_closed);
         let mut outlook = node.rescue().look(&mut chain, FeeRate::from_sat_per_vb_u32(10)).unwrap();
         assert_eq!(outlook.reserve_needed == Amount::ZERO, is_closed);
-        assert!(outlook.has_enough_reserve());
         outlook.reserve.truncate(1);
-        outlook.reserve[0].1.value = Amount::from_sat(10_000);
-        assert!(!outlook.has_enough_reserve());
+        for (sat, is_enough) in [(500_000, true), (10_000, false)] {
+            outlook.reserve[0].1.value = Amount::from_sat(sat);
+            assert_eq!(outlook.has_enough_reserve(), is_enough, "{sat}sat, closed: {is_closed}");
+        }
         scene.round(&mut chain);
     }
 }

@@ -58,8 +58,12 @@ impl Node {
                 .map(|ledger| Arc::new(ChannelState { ledger, ..Default::default() }))
                 .collect(),
             day: 0,
-            // The bound is out of reach, so that each refusal comes from the ledger.
-            bound: Bound::of(&RulesConfig { max_daily_loss_sat: Some(1 << 50), ..RulesConfig::default() }),
+            // The bound is out of reach, and every HTLC is worth a claim, so that each refusal comes from the ledger.
+            bound: Bound::of(&RulesConfig {
+                max_daily_loss_sat: Some(1 << 50),
+                defended_fee_rate_sat_per_vb: 0,
+                ..RulesConfig::default()
+            }),
             state: Arc::new(NodeState::new(Bytes([2; 33]), "regtest".into())),
             chain: ChainView::of_height(HEIGHT),
             notes: BTreeMap::new(),
