@@ -38,8 +38,9 @@ async fn each_function_trigger_and_view_has_one_definition() {
     let server = Server::quick().await;
     migrate(&server.config()).await.unwrap();
     let sql = "WITH ours AS (SELECT oid FROM pg_namespace WHERE nspname IN ('holdfast', 'holdfast_public'))
-        SELECT oid::regproc::text FROM pg_proc WHERE pronamespace IN (TABLE ours)
-        UNION ALL SELECT oid::regclass::text FROM pg_class WHERE relkind = 'v' AND relnamespace IN (TABLE ours)
+        SELECT pronamespace::regnamespace || '.' || proname FROM pg_proc WHERE pronamespace IN (TABLE ours)
+        UNION ALL SELECT relnamespace::regnamespace || '.' || relname FROM pg_class
+            WHERE relkind = 'v' AND relnamespace IN (TABLE ours)
         UNION ALL SELECT tgname::text FROM pg_trigger WHERE NOT tgisinternal";
     let mut installed: Vec<String> =
         server.admin().await.query(sql, &[]).await.unwrap().iter().map(|row| row.get(0)).collect();
