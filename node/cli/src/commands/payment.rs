@@ -245,16 +245,14 @@ impl Send {
         self.note.clear();
         let label = self.limits.budget.label.clone();
         self.pay(cluster, &payee, &format!("{name}: {description}")).await.map_err(|failure| {
-            let earlier = failure.hint.as_ref().map(|hint| format!("{hint}\n  ")).unwrap_or_default();
-            let invoice = payee.invoice.as_deref().unwrap_or_default();
-            let again = format!("{name} makes a new invoice each time");
-            let hint = if is_of_key(&failure) {
-                let list = format!("holdfast payments --label {label}");
-                format!("{again}. An earlier payment with this key may have succeeded: see `{list}`")
-            } else {
-                format!("{earlier}{again}. To repeat this payment, pay its invoice: {invoice}")
-            };
-            failure.hint(hint)
+            // Never name this invoice: an earlier run may have paid another, and the user would pay both.
+            if !is_of_key(&failure) {
+                return failure;
+            }
+            let list = format!("holdfast payments --label {label}");
+            failure.hint(format!(
+                "{name} makes a new invoice each time. An earlier payment with this key may have succeeded: see `{list}`"
+            ))
         })
     }
 

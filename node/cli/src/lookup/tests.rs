@@ -116,7 +116,7 @@ async fn a_repeated_key_does_not_read_as_a_payment_that_was_never_made() {
         let world = World::start(Fake { trouble: Some(trouble), ..Fake::leading() }).await;
         let line = ["pay", &format!("fixed@{}", world.host), "--idempotency-key", "k"];
         let why = world.run(&line).await.unwrap_err().to_string();
-        assert_eq!(why.contains("pay its invoice"), !is_repeated, "{why}");
+        assert!(!why.contains("lnbc"), "the user must not be led to the new invoice: {why}");
         assert_eq!(why.contains("may have succeeded") && why.contains("--label fixed@localhost"), is_repeated, "{why}");
     }
 }
