@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_client::v1::{self, PaymentDirection::Outbound, PaymentStatus::Failed, event, fence_request::Subject};
 use tokio::time::sleep;
+use tonic::Code;
 
 use crate::{
     feed::Entry,
@@ -38,8 +39,26 @@ impl Gateway {
     /// The event for a client that sees keys and labels. Call it right before you send that.
     pub async fn still_true(&self, event: &v1::Event) -> Option<v1::Event> {
         let Some(retry) = self.retry_of(event).await else { return Some(event.clone()) };
-        let attempt = failed_attempt(failure(event)?, &retry)?;
+        let then = failure(event)?;
+        if !then.idempotency_key.is_empty() && !self.has_failed(&then.idempotency_key).await {
+            return None;
+        }
+        let attempt = failed_attempt(then, &retry)?;
         Some(v1::Event { subject: Some(event::Subject::Payment(attempt)), ..event.clone() })
+    }
+
+    /// Whether the attempt under this key has still failed: its own success can come late. Waits while no replica leads.
+    async fn has_failed(&self, key: &str) -> bool {
+        let request = v1::GetPaymentRequest { idempotency_key: key.to_owned(), ..Default::default() };
+        loop {
+            match self.node.call(&request, |mut client, q| async move { client.get_payment(q).await }).await {
+                Ok(attempt) => return attempt.status() == Failed,
+                // The database has lost the key. Waiting for an operator would hold up the whole stream.
+                Err(error) if !matches!(error.status().code(), Code::Unavailable | Code::Aborted) => return false,
+                Err(error) => tracing::debug!(%error, "cannot confirm a failure yet"),
+            }
+            sleep(POLL).await;
+        }
     }
 
     /// The pending or paid payment that has replaced a failed one. Waits while no replica leads.
@@ -58,6 +77,10 @@ impl Gateway {
 /// After a retry, the first key has failed, but the hash has not, and neither has a label that the retry shares. So this
 /// names only what has failed. `None` if that leaves no name.
 fn failed_attempt(then: &v1::Payment, retry: &v1::Payment) -> Option<v1::Payment> {
+    // Each retry has a new sequence. With the old one, the failure itself is in doubt after a loss of commits.
+    if retry.sequence == then.sequence {
+        return None;
+    }
     let mut attempt = then.clone();
     (attempt.payment_id, attempt.payment_hash, attempt.invoice) = Default::default();
     if attempt.label == retry.label {
@@ -83,7 +106,9 @@ mod tests {
             ..Default::default()
         };
         let of_hash = |it| v1::Payment { payment_id: "ab".into(), payment_hash: "ab".into(), ..it };
-        let reported = |key, label| failed_attempt(&of_hash(payment(key, label)), &of_hash(payment("", "rent")));
+        let retry = v1::Payment { sequence: 2, ..of_hash(payment("", "rent")) };
+        let reported = |key, label| failed_attempt(&of_hash(payment(key, label)), &retry);
+        assert_eq!(failed_attempt(&v1::Payment { sequence: 2, ..payment("first", "tea") }, &retry), None);
         assert_eq!(reported("first", "rent"), Some(payment("first", "")));
         assert_eq!(reported("first", "tea"), Some(payment("first", "tea")));
         assert_eq!(reported("", "tea"), Some(payment("", "tea")));
