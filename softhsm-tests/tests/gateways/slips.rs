@@ -121,6 +121,8 @@ async fn p6_after_a_restore_the_lookup_denies_only_what_a_repeat_has_found_unpai
     assert_eq!(look_up(&rest, "lost").await?["txid"], sent["txid"]);
     let (_, as_payment) = rest.call("GET /holdfast/v1/payment?idempotency_key=lost", Value::Null).await?;
     assert_eq!(cause(&as_payment), ["INTERNAL", "key-in-use"]);
+    let to_another = json!({ "address": payee(2), "amount_sat": 30_000, "idempotency_key": "lost" });
+    assert_eq!(cause(&rest.call(SEND, to_another).await?.1), ["INTERNAL", "key-in-use"]);
     assert_eq!(rest.call(SEND, request("too much", 5_000_000)).await?.1["reason"], "INVALID_FIELD");
     assert_eq!(cause(&look_up(&rest, "too much").await?), ["NOT_FOUND", ""]);
     Ok(())

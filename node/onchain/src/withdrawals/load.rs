@@ -13,7 +13,7 @@ use super::{
     origins,
     record::{Withdrawal, failure_mark},
     request::{Payees, Request},
-    state::{Facts, KeyFact, Loss, OrderFacts, Tie},
+    state::{Facts, Fate, KeyFact, Loss, OrderFacts, Tie},
 };
 use crate::Onchain;
 
@@ -41,6 +41,18 @@ impl Onchain {
                 KeyFact::Signed { first, fate: self.fate(first)? }
             }
             KeyUse::Pending(pending) if pending.serves(key) => KeyFact::Pending(pending.error()),
+            KeyUse::Found(found) if key.matches(found.request) => {
+                // The signers know more versions of the transaction, as long as they can recognise the request.
+                if self.restore.loss_accepted_ms().is_some() && !request.message.order.is_empty() {
+                    KeyFact::Unused
+                } else {
+                    let _held = self.settled.recall_versions(&[found.txid]).await?;
+                    match self.fate(found.txid)? {
+                        fate @ Fate::Paying(_) => KeyFact::Signed { first: found.txid, fate },
+                        _ => KeyFact::Unused,
+                    }
+                }
+            }
             KeyUse::Free | KeyUse::Waited if record.as_ref().is_none_or(|it| it.request == hash) => KeyFact::Unused,
             _ => KeyFact::Taken,
         };

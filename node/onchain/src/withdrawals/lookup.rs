@@ -17,7 +17,7 @@ use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::{
         idempotency::Key,
-        key_use::{self, FOUND_WITHDRAWALS, KeyResult, KeyUse, record_name},
+        key_use::{self, FoundWithdrawal, KeyResult, KeyUse, record_name},
     },
     gateways::Spending,
     restore::{MAY_BE_LOST, may_be_done},
@@ -73,12 +73,8 @@ impl Onchain {
                 _ => waited,
             },
             KeyUse::Pending(_) => Some(with_state(v1::WithdrawalState::Pending, "", "it waits for the signers")),
-            KeyUse::Waited | KeyUse::Free => {
-                match stored::read(&self.kv, FOUND_WITHDRAWALS, &record_name(key), stored::text)? {
-                    Some(first) => Some(self.signed_withdrawal(key, first, waited).await?),
-                    None => waited,
-                }
-            }
+            KeyUse::Found(found) => Some(self.signed_withdrawal(key, found.txid, waited).await?),
+            KeyUse::Waited | KeyUse::Free => waited,
         };
         self.calls.committed().await?;
         Ok(found)
@@ -136,18 +132,18 @@ impl Onchain {
 
     /// Remembers the transaction that a repeated request has got, if the database has lost the request's key.
     ///
-    /// The key itself stays unused. Only the signers know all versions of that transaction, so each repeat must ask them.
-    pub(super) async fn note_found(&self, key: &str, txid: Txid) -> Result<(), Error> {
-        if key.is_empty()
-            || self.restore.loss_accepted_ms().is_none()
-            || !matches!(self.calls.use_of(key).await?, KeyUse::Free | KeyUse::Waited)
-        {
-            return Ok(());
-        }
-        let (name, text) = (record_name(key), txid.to_string().into_bytes());
-        if self.kv.get(FOUND_WITHDRAWALS, &name).as_ref() != Some(&text) {
-            self.kv.put(FOUND_WITHDRAWALS, &name, text);
-            self.report_broadcast(key, txid);
+    /// The key gets no row. Only the signers know all versions of that transaction, so a repeat must still ask them.
+    pub(super) async fn note_found(&self, key: Option<&Key>, txid: Txid) -> Result<(), Error> {
+        let (Some(key), Some(_)) = (key, self.restore.loss_accepted_ms()) else { return Ok(()) };
+        let found = FoundWithdrawal { request: key.request, txid };
+        let is_new = match self.calls.use_of(&key.key).await? {
+            KeyUse::Free | KeyUse::Waited => true,
+            KeyUse::Found(before) => before != found,
+            KeyUse::Pending(_) | KeyUse::Done(_) => false,
+        };
+        if is_new {
+            found.put(&self.kv, &key.key);
+            self.report_broadcast(&key.key, txid);
         }
         Ok(())
     }

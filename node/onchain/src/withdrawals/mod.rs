@@ -112,7 +112,7 @@ impl Onchain {
         let answer = match state {
             State::Sent { first, paying } => {
                 let _held = self.settled.recall_versions(&[first, paying]).await?;
-                self.note_found(&request.message.idempotency_key, first).await?;
+                self.note_found(request.key.as_ref(), first).await?;
                 self.sent_before(request, first, paying)
             }
             State::Waiting(record) if request.message.send_when_approved => {

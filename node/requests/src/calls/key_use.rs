@@ -4,7 +4,7 @@
 //! money has moved, or still can, gets neither answer, even if the request differs or the client uses the wrong lookup.
 
 use bitcoin::{Txid, hashes::Hash};
-use holdfast_commit::kv::BufferedKv;
+use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::{Direction, KeyRow, PaymentRow, PaymentStatus, Reader};
 use holdfast_proto::{
     doubt::{KEY_IN_USE, MayBeDone},
@@ -12,6 +12,7 @@ use holdfast_proto::{
     node::v1::OwnedKind,
     scope::Scope,
 };
+use serde::{Deserialize, Serialize};
 
 use super::{
     idempotency::fingerprint,
@@ -29,10 +30,27 @@ pub enum KeyUse {
     Free,
     /// A withdrawal has waited for approval.
     Waited,
+    /// The database has lost the key, and a repeated request has found its transaction.
+    Found(FoundWithdrawal),
     /// A transaction of the wallet is on its way through the signers.
     Pending(Box<PendingSend>),
     /// The request's outcome is committed.
     Done(KeyRow),
+}
+
+/// A record of [`FOUND_WITHDRAWALS`].
+#[derive(PartialEq, Eq, Serialize, Deserialize)]
+pub struct FoundWithdrawal {
+    /// The hash of the request that the key belongs to.
+    pub request: [u8; 32],
+    pub txid: Txid,
+}
+
+impl FoundWithdrawal {
+    pub fn put(&self, kv: &BufferedKv, key: &str) {
+        // Cannot fail: it has only a text and numbers.
+        kv.put(FOUND_WITHDRAWALS, &record_name(key), serde_json::to_vec(self).expect("it is valid JSON"));
+    }
 }
 
 impl KeyUse {
@@ -42,8 +60,11 @@ impl KeyUse {
         Ok(match (reader.payment_key(key).await?, pending) {
             (Some(row), _) => Self::Done(row),
             (None, Some(pending)) => Self::Pending(Box::new(pending)),
-            (None, None) if kv.get(WITHDRAWALS, &record_name(key)).is_some() => Self::Waited,
-            (None, None) => Self::Free,
+            (None, None) => match stored::read(kv, FOUND_WITHDRAWALS, &record_name(key), stored::json)? {
+                Some(found) => Self::Found(found),
+                None if kv.get(WITHDRAWALS, &record_name(key)).is_some() => Self::Waited,
+                None => Self::Free,
+            },
         })
     }
 
@@ -55,6 +76,7 @@ impl KeyUse {
         let earlier = match self {
             Self::Free => return Ok(Error::unavailable("the use of this key has just changed: repeat the call")),
             Self::Waited => "a withdrawal that has waited for approval".to_owned(),
+            Self::Found(found) => format!("transaction {}", found.txid),
             Self::Pending(pending) => format!("transaction {}", pending.tx.compute_txid()),
             Self::Done(row) => match KeyResult::read(reader, key, row).await? {
                 KeyResult::Payment(payment) if payment.status == PaymentStatus::Failed => return Ok(taken()),

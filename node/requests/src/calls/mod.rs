@@ -238,7 +238,9 @@ impl Calls {
                 KeyUse::Done(row) if key.matches(row.request) => Asked::Before(row.payment_id),
                 KeyUse::Pending(pending) if pending.serves(&key) => return Err(pending.error()),
                 other if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
-                KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Waited => return Err(key_use::taken()),
+                KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Found(_) | KeyUse::Waited => {
+                    return Err(key_use::taken());
+                }
             };
             work(asked).await
         };

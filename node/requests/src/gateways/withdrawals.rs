@@ -92,7 +92,7 @@ impl Gateways {
 
     /// Releases the key's reservation unless something has waited, is pending or was sent under it. Needs the key's turn.
     async fn release_unused(&self, token: Option<&str>, key: &str) -> Result<(), Error> {
-        if matches!(self.calls.use_of(key).await?, KeyUse::Free) {
+        if matches!(self.calls.use_of(key).await?, KeyUse::Free | KeyUse::Found(_)) {
             self.charge_withdrawal(token, key, 0);
         }
         Ok(())
