@@ -84,11 +84,6 @@ impl RemoteKeys {
         })
     }
 
-    /// Whether the signer in use reads the transactions that [`attach_creators`](crate::attach_creators) adds. Blocks.
-    pub fn reads_creators(&self) -> Result<bool, Error> {
-        Ok(self.current_info()?.reads_creators)
-    }
-
     fn outcomes(&self, request: v1::GetOrderOutcomesRequest) -> Result<v1::GetOrderOutcomesResponse, Error> {
         // The revocation that ends a payment may still wait here.
         self.0.steps.tell_all();
