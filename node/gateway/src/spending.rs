@@ -23,7 +23,7 @@ use crate::{
     gateway::{Call, is_certain, misuse, new_key},
     leader::{ask, ask_all},
     open_parts::OpenPart,
-    submit::{Spend, no_outcome},
+    submit::{NAME_THE_AMOUNT, Spend, no_outcome},
 };
 
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.
@@ -173,6 +173,8 @@ impl Call {
         let is_refused = named_sat.is_none() && (!request.send_all || self.token.is_limited());
         let first_sat = match named_sat {
             Some(sat) => sat,
+            // Without a key of the client, the leader could find no earlier withdrawal.
+            None if is_refused && request.send_all && !has_key => return Err(refused(NAME_THE_AMOUNT.into())),
             None if is_refused => 0,
             // A replica that lies about the coins can only send more of them to the client's address.
             None => {

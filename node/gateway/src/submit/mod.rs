@@ -33,6 +33,8 @@ use crate::{
 const READINGS: usize = 8;
 /// The rule of the refusal that a withdrawal without an amount takes to the leader. Its client hears of the field instead.
 const NO_AMOUNT: &str = "no-amount";
+/// Why a token with a limit cannot use `send_all`.
+pub const NAME_THE_AMOUNT: &str = "a token with a limit must name the amount";
 
 impl Call {
     /// Submits a call that has its key and its orders, and may cost `msat`. Submit it again to follow it.
@@ -54,7 +56,7 @@ impl Call {
     /// that one, which only the leader knows.
     pub async fn refuse_without_amount(&self, request: v1::SendCoinsRequest) -> Result<v1::SubmitResponse, Status> {
         let (rule, reason) = match request.send_all {
-            true => ("token-limit", "a token with a limit must name the amount"),
+            true => ("token-limit", NAME_THE_AMOUNT),
             false => (NO_AMOUNT, AMOUNT_MISSING),
         };
         let refusal = v1::SubmitRefusal { rule: rule.into(), reason: reason.into() };
