@@ -48,13 +48,22 @@ impl Description {
         let mut lines = Vec::new();
         let unlisted = find(&self.node, "operators.unlisted").and_then(Value::as_str);
         let roles = find(&self.node, "operators.roles");
-        if unlisted.is_none() && roles.is_none() {
+        let lacks_table = unlisted.is_none() && roles.is_none();
+        // Only the admins in `operators` may pause, revoke and give passes at the signers.
+        let mut people = self.names();
+        people.retain(|name| !self.service_operators().contains(name));
+        let lacks_people = people.len() > self.operators.len() && !self.has_key("signer", "operators");
+        if lacks_table || lacks_people {
             lines.push("# Add the name of each certificate that you have issued yourself.".into());
-            lines.push(format!("operators = {}", Value::from(self.operators.clone())));
+            lines.push(format!("operators = {}", Value::from(Vec::from_iter(people))));
+        }
+        if lacks_table {
             lines.push("node.operators.unlisted = \"none\"".into());
         }
         if matches!(unlisted, Some("spend" | "admin")) && !self.has_key("signer", "approvers") {
-            lines.push("# Name everybody who orders payments.".into());
+            lines.push(
+                "# Name everybody who orders payments. Admins who pause or revoke must be in `operators`.".into(),
+            );
             lines.push(format!("signer.approvers = {}", Value::from(self.operators.clone())));
         }
         let has_rights = |table: Option<&Value>| table.is_some_and(|table| table.get(GATEWAY).is_some());

@@ -25,7 +25,7 @@ pub const MONITOR: &str = "monitor";
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Description {
-    /// Version 0.8 writes its protections only with `version = 2`. Here, that only shows that the node has roles.
+    /// Version 0.8 writes its protections only with `version = 2`. Here, that only shows that the node has had them.
     pub version: Option<u32>,
     pub network: String,
     #[serde(default = "default_domain")]
@@ -64,6 +64,9 @@ pub struct Description {
     /// The loss bound with which the node was set up. Adopted nodes and those from before version 0.6 have none.
     #[serde(skip)]
     pub first_bound_sat: Option<u64>,
+    /// Whether `init` writes the limits that the description leaves out. Otherwise, the signer chooses them.
+    #[serde(skip)]
+    pub writes_limits: bool,
     /// Whether the node has had gateways with receipts since it was set up.
     #[serde(skip)]
     pub began_with_receipts: bool,

@@ -47,6 +47,9 @@ const DESCRIPTION: &str = "machines.toml";
 const FIRST_BOUND: &str = "authority/first-bound";
 /// Exists once `init` has given the node roles, so that they can no longer lock anybody out by surprise.
 const HAS_ROLES: &str = "authority/has-roles";
+/// Exists if `init` has written the signers' limits from the start. Any other node gets the signer's defaults, which keep its
+/// fee limits whole, and exempt the channels that it has.
+const WRITES_LIMITS: &str = "authority/writes-limits";
 /// Exists if the node has had gateways from its start, which then demand receipts. On any other node, that would make paid
 /// invoices look open, because the signers remember a payment only for 15 days.
 const RECEIPTS: &str = "authority/receipts";
@@ -129,7 +132,11 @@ impl Init {
         if description.began_with_receipts {
             records.push((RECEIPTS.to_owned(), String::new()));
         }
-        let has_roles = is_new || description.version == Some(2) || out.join(HAS_ROLES).exists();
+        description.writes_limits = is_new || description.version == Some(2) || out.join(WRITES_LIMITS).exists();
+        if description.writes_limits {
+            records.push((WRITES_LIMITS.to_owned(), String::new()));
+        }
+        let has_roles = description.writes_limits || out.join(HAS_ROLES).exists();
         let review = Review::of(&description);
         let mistakes = [description.custody_mistakes(is_new), description.login_mistakes(), review.mistakes.clone()];
         let (mistakes, rights) = (mistakes.concat(), description.doubtful_rights());

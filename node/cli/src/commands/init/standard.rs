@@ -59,8 +59,11 @@ impl Description {
         let mut keys = toml! {
             operators = operators
             approvers = approvers
-            rules.max_daily_loss_sat = MAX_DAILY_LOSS_SAT
         };
+        if !self.writes_limits {
+            return keys;
+        }
+        merge(&mut keys, &toml! { rules.max_daily_loss_sat = MAX_DAILY_LOSS_SAT });
         if let Some(bound_sat) = self.first_bound_sat {
             let repayments_sat = i64::try_from(bound_sat.saturating_mul(REPAID_BOUNDS)).unwrap_or(i64::MAX);
             let limits = toml! {

@@ -12,7 +12,7 @@ use super::{
     standard::{CHANNEL_PLACES, REPAID_BOUNDS},
 };
 
-/// Returns the lines for a signer with these settings.
+/// Returns the lines for a signer with these settings, or none if they leave the bound to the signer.
 pub fn notes(settings: &Table) -> Vec<String> {
     let rule = |name: &str| find(settings, &format!("rules.{name}")).and_then(whole_number);
     let Some(bound_sat) = rule("max_daily_loss_sat") else { return vec![] };

@@ -10,7 +10,7 @@ const GATEWAYS: &str = "gateways = ['localhost']";
 fn without_roles(description: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     init(&folder, description).unwrap();
-    for record in [HAS_ROLES, RECEIPTS] {
+    for record in [HAS_ROLES, RECEIPTS, WRITES_LIMITS] {
         disk::remove(&folder.path().join("out").join(record)).unwrap();
     }
     folder
@@ -74,6 +74,31 @@ fn an_existing_node_without_roles_stops_with_the_lines_that_keep_everybodys_righ
 
     let open = format!("{ONE_MACHINE}\n[node.operators]\nunlisted = 'admin'");
     assert!(lines_of(init(&without_roles(&open), &open).unwrap_err()).contains("signer.approvers = "));
+}
+
+#[test]
+fn an_existing_admin_keeps_their_rights_at_the_signers() {
+    let description = format!("{ONE_MACHINE}\n[node.operators.roles]\nalice = 'admin'");
+    let folder = without_roles(ONE_MACHINE);
+    // Version 0.5 has left no first bound, and so `init` does not refuse the unknown name itself.
+    disk::remove(&folder.path().join("out").join(FIRST_BOUND)).unwrap();
+    let lines = lines_of(init(&folder, &description).unwrap_err());
+    init(&folder, &format!("{lines}\n{description}")).unwrap();
+    assert_eq!(settings(&folder, "localhost/signer.toml")["operators"], json!(["admin", "alice"]));
+}
+
+#[test]
+fn a_node_that_ran_without_limits_gets_the_signers_defaults() {
+    let description =
+        format!("node.operators.unlisted = 'none'\n{ONE_MACHINE}\n[signer.rules]\nonchain_daily_fee_sat = 100000000");
+    let folder = without_roles(&description);
+    for _ in 0..2 {
+        init(&folder, &description).unwrap();
+        assert_eq!(
+            settings(&folder, "localhost/signer.toml")["rules"],
+            json!({ "onchain_daily_fee_sat": 100_000_000 })
+        );
+    }
 }
 
 #[test]
