@@ -134,7 +134,7 @@ install_everywhere() { # install_everywhere <options of init>
 get_paid_and_pay() {
   on desk fill_wallets "$(on signer-1.example signer reserve address)"
   on desk open_channel us shop 19735 $NETWORK.1
-  on desk pay_now 90000
+  on desk pay_now 300000
   on shop-1.example holdfast-gateway token new shop --role invoice --for curl >"$work/desk/home/operator/shop.curl"
   copy shop-1.example /etc/holdfast/gateway/tls.cert desk /etc/holdfast/gateway
   pay_both_ways
