@@ -39,7 +39,8 @@ fn p9_failed_forwards_into_a_crowded_channel_are_limited_and_other_payments_pass
 impl World {
     fn hold_forwards(&mut self, count: usize) {
         self.peers_hold = true;
-        self.forward_unwanted(count);
+        // One at a time, so that each sees all earlier ones in the next channel.
+        (0..count).for_each(|_| self.forward_unwanted(1));
         self.peers_hold = false;
         assert_eq!(self.htlcs(), count);
     }
