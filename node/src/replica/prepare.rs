@@ -42,6 +42,8 @@ impl Replica {
         phases: &mut Phases,
     ) -> Result<Prepared, ReplicaError> {
         let term = heartbeat.term;
+        // Ask before the takeover claims the database.
+        let was_emptied = self.may_have_lost_database(term).await;
         // Announce the term before writing anything, so that the signer refuses every older term. The store knows our
         // term already, so its data can be read meanwhile.
         let signer = async {
@@ -62,7 +64,6 @@ impl Replica {
             }
         };
         let mut assumes_admins = self.load_roles(&warm)?;
-        let was_emptied = loaded.manager.is_none() && term > 1;
         if let Some(mark) = warm.record(&LightningNode::mark_key()) {
             heartbeat.keep(mark);
         }

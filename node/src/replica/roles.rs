@@ -12,7 +12,7 @@ use holdfast_model::ReadError;
 use holdfast_ops::outage::Outage;
 use holdfast_store::postgres::StoreError;
 
-use super::Replica;
+use super::{RETRY, Replica};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,6 +54,21 @@ impl Replica {
         let record = loaded.record(&LightningNode::roles_key());
         self.adopt_roles(record)?;
         Ok(record.is_none() && self.operators.roles() == Some(Roles::all_admins()))
+    }
+
+    /// Whether a replica without the table takes over a database that no leader has claimed, although the node has had one.
+    /// A missing channel manager would not show that, because an idle new node has stored none.
+    pub(super) async fn may_have_lost_database(&self, term: u64) -> bool {
+        if self.config.operators.is_some() || term == 1 {
+            return false;
+        }
+        loop {
+            // Another loop reports an outage of Postgres.
+            match self.reader.node().await {
+                Ok(node) => return node.is_none(),
+                Err(_) => tokio::time::sleep(RETRY).await,
+            }
+        }
     }
 
     /// Replaces that assumption. The leader stores the result, so a restart does not bring the assumption back.
