@@ -82,7 +82,9 @@ impl Onchain {
             let earlier = coin.map(|coin| self.wallet.spenders(coin)).unwrap_or_default();
             let candidates = Vec::from_iter(signed.into_iter().chain(earlier));
             let _held = self.settled.recall_versions(&candidates).await?;
-            facts.found = self.adopt_lost(&request.payees, signed, candidates);
+            // A new withdrawal can be the very same transaction as a lost one, so only a key tells the two apart.
+            let keyless = if request.key.is_none() { signed } else { None };
+            facts.found = self.adopt_lost(&request.payees, keyless, candidates);
         }
         if let (Some(coin), Some(signed), None) = (coin, signed, facts.found) {
             let spent = self.wallet.double_spent().get(&coin.txid).map(|it| it.confirmations);
@@ -98,8 +100,8 @@ impl Onchain {
     }
 
     /// Returns the wallet's version of an order's transaction, if that pays all that the request asks for.
-    /// `signed` is the last transaction that the signers have signed for the order.
-    fn adopt_lost(&self, payees: &Payees, signed: Option<Txid>, candidates: Vec<Txid>) -> Option<Txid> {
+    /// For a request without a key, `keyless` is the last transaction that the signers have signed for the order.
+    fn adopt_lost(&self, payees: &Payees, keyless: Option<Txid>, candidates: Vec<Txid>) -> Option<Txid> {
         let pays_all = |txid: &Txid| {
             self.wallet.sent(*txid).is_some_and(|(tx, _)| match payees.pays() {
                 Pays::Several(outputs) => outputs.iter().all(|output| tx.output.contains(output)),
@@ -107,7 +109,7 @@ impl Onchain {
             })
         };
         let versions = candidates.into_iter().filter(pays_all);
-        let may_count = |txid: &Txid| self.wallet.knows(*txid) && !origins::serves_others(&self.kv, *txid, signed);
+        let may_count = |txid: &Txid| self.wallet.knows(*txid) && !origins::serves_others(&self.kv, *txid, keyless);
         let txid = versions.filter_map(|txid| self.paying(txid).ok()).find(may_count)?;
         let (tx, _) = self.wallet.sent(txid)?;
         // The wallet could not tell it from a funding. A merge stays irreplaceable, because its originals may be lost.

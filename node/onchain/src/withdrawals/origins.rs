@@ -31,11 +31,11 @@ pub(super) fn are_unrelated(kv: &BufferedKv, one: Txid, other: Txid) -> bool {
     first_versions(kv, one).zip(first_versions(kv, other)).is_some_and(|(one, other)| one.is_disjoint(&other))
 }
 
-/// Whether the records prove that a transaction serves only other requests than a lost one, for whose order the signers
-/// have last signed `signed`. A record is committed with its request's key, so no lost request has one.
-pub(super) fn serves_others(kv: &BufferedKv, txid: Txid, signed: Option<Txid>) -> bool {
-    // A request without a key can repeat an order that the database knows.
-    let own = signed.and_then(|signed| first_versions(kv, signed)).unwrap_or_default();
+/// Whether the records prove that a transaction serves only other requests than a lost one. A record is committed with
+/// its request's key, so a request whose key is unknown has none. One without a key may have, and so gives the
+/// transaction of its order as `keyless`.
+pub(super) fn serves_others(kv: &BufferedKv, txid: Txid, keyless: Option<Txid>) -> bool {
+    let own = keyless.and_then(|signed| first_versions(kv, signed)).unwrap_or_default();
     first_versions(kv, txid).is_some_and(|served| served.is_disjoint(&own))
 }
 
@@ -91,5 +91,6 @@ mod tests {
         {
             assert_eq!(serves_others(&kv, txid, Some(signed)), expected, "{txid}");
         }
+        assert!(serves_others(&kv, a, None) && !serves_others(&kv, lost, None));
     }
 }
