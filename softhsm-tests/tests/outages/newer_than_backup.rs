@@ -145,7 +145,8 @@ async fn p6_a_newer_offer_takes_no_money_until_its_scope_has_adopted_it() -> Res
     ensure!(!pays_offer(&scene, alice, &newer).await? && scene.payments().await?.is_empty());
 
     let assign = |scope| scene.ok(&["database", "assign", "--scope", scope, &newer.to_uppercase(), &older]);
-    ensure!(scene.fails(&["database", "assign", "--scope", "shop", &newer, "lno1qq"]).contains("BOLT 12 offer"));
+    let said = scene.fails(&["database", "assign", "--scope", "shop", &newer, "lno1qq"]);
+    ensure!(said.contains("BOLT 12 offer"), "{said}");
     ensure!(assign("shop")["offer_count"] == 1 && assign("mint")["offer_count"] == 0);
     for offer in [&newer, &older] {
         ensure!(pays_offer(&scene, alice, offer).await?);
