@@ -11,7 +11,7 @@ use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDes
 
 /// The most bytes in the fields with these names. Some calls have a lower limit of their own.
 const FIELDS: [(&[&str], usize); 5] = [
-    (&["invoice", "offer", "refund", "text", "address", "reference", "message"], 65_536),
+    (&["invoice", "offer", "refund", "text", "address", "reference", "references", "message"], 65_536),
     (&["order", "psbt", "transaction", "body"], 131_072),
     (&["description", "payer_note"], 4096),
     (&["label", "metadata"], 1024),

@@ -73,7 +73,8 @@ impl Offers {
             && !matches!(offer.amount(), Some(Amount::Currency { .. }))
             && offer.absolute_expiry().is_none_or(|expiry| expiry <= since_epoch() + MAX_DURATION);
         if !may_be_ours {
-            return Err(Error::misuse(FIELD, format!("this node has not made the offer {offer}: leave it out")));
+            let why = format!("this node has not made the offer that begins with {text:.60}: leave it out");
+            return Err(Error::misuse(FIELD, why));
         }
         Ok(offer)
     }
