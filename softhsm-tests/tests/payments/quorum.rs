@@ -253,6 +253,7 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
 
     assert_eq!(scene.ok(&["wallet", "withdrawals", "--open"])["withdrawals"], json!([]));
     let mut events = shop.open("GET /holdfast/v1/events?from_oldest=true", Value::Null).await?;
+    let mut was_broadcast = false;
     for (key, kind) in [
         ("unwanted", "WAITING"),
         ("paid", "WAITING"),
@@ -266,10 +267,18 @@ async fn a_waiting_withdrawal_is_listed_and_ends_once() -> Result<()> {
         // The wallet may have divided its coin only after the approval.
         while event["withdrawal"].is_null() || (kind == "SENT" && event["kind"] == "EVENT_KIND_WITHDRAWAL_APPROVED") {
             event = events.data().await?["event"].take();
+            // The steps of the one transaction come between those of the waits, in no fixed place.
+            let step = event["kind"].as_str().and_then(|kind| kind.strip_prefix("EVENT_KIND_WITHDRAWAL_"));
+            if matches!(step, Some("BROADCAST" | "MINED" | "CONFIRMED")) {
+                was_broadcast |= step == Some("BROADCAST");
+                assert_eq!(event["withdrawal"]["idempotency_key"], scoped("paid"), "{event}");
+                event = Value::Null;
+            }
         }
         assert_eq!(event["withdrawal"]["idempotency_key"], scoped(key), "{event}");
         assert_eq!(event["kind"], format!("EVENT_KIND_WITHDRAWAL_{kind}"), "{event}");
     }
+    assert!(was_broadcast);
     Ok(())
 }
 
