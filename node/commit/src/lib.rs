@@ -25,7 +25,7 @@ pub mod revocations;
 pub mod stored;
 mod trace;
 pub mod trim;
-pub mod unrevoked;
+mod unrevoked;
 mod upcoming;
 mod update_counts;
 #[cfg(test)]

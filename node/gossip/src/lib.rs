@@ -18,7 +18,7 @@ pub mod logger;
 pub mod message_router;
 pub mod message_turns;
 mod message_ways;
-pub mod open_requests;
+mod open_requests;
 mod payment_paths;
 pub mod payment_router;
 pub mod rapid_sync;

@@ -13,7 +13,7 @@ pub mod decode;
 pub mod events;
 pub mod expiry;
 pub mod forwarding;
-pub mod imported;
+mod imported;
 pub mod offer_gate;
 pub mod offers;
 pub mod receiving;

@@ -2,6 +2,6 @@
 
 pub mod close_limits;
 pub mod commitment_fee;
-pub mod fee_exposure;
+pub(crate) mod fee_exposure;
 pub mod outbound;
 pub mod small_payments;

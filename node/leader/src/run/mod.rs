@@ -3,13 +3,13 @@
 //! Uses all other groups except `start`, which builds it.
 
 mod balance;
-pub mod catch_up;
+pub(crate) mod catch_up;
 pub mod chain;
 mod conflicts;
 pub mod events;
 mod handled;
 pub(crate) mod listen;
-pub mod loops;
+pub(crate) mod loops;
 mod own_thread;
 mod passes;
 mod restore;

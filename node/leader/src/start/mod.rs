@@ -3,21 +3,21 @@
 //! Takes the state that the last leader committed from a standby's [`Warm`] copy, brings it up to date with the chain, and assembles the parts of the
 //! node. Uses all other groups.
 
-pub mod assemble;
+pub(crate) mod assemble;
 mod error;
-pub mod load;
+pub(crate) mod load;
 pub mod monitors;
-pub mod phases;
+pub(crate) mod phases;
 mod proofs;
 mod recall;
 mod reconfirm;
 mod reopen;
 mod restored;
-pub mod resume;
+pub(crate) mod resume;
 mod shared;
 mod state;
 mod stored;
-pub mod sync;
+pub(crate) mod sync;
 mod user_config;
 mod warm;
 

@@ -10,7 +10,7 @@ pub mod handlers;
 pub mod next_node;
 pub mod onion_limiter;
 pub mod restriction;
-pub mod short_ids;
+pub(crate) mod short_ids;
 pub mod storage;
 
 use std::{collections::BTreeMap, sync::Arc};

@@ -4,11 +4,11 @@
 
 mod absent;
 pub mod closed;
-pub mod failures;
+pub(crate) mod failures;
 pub mod forwards;
 mod next_channel;
-pub mod onward;
+pub(crate) mod onward;
 pub mod screening;
 mod share;
 pub mod slots;
-pub mod switch;
+pub(crate) mod switch;

@@ -2,8 +2,8 @@
 //!
 //! May use `forwarding`, and imports nothing from `sending`.
 
-pub mod arrivals;
-pub mod fresh_claims;
+pub(crate) mod arrivals;
+pub(crate) mod fresh_claims;
 pub mod holds;
 mod invoices;
 pub mod lost;

@@ -9,7 +9,7 @@
 
 mod blob;
 mod book;
-pub mod entry;
+pub(crate) mod entry;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
