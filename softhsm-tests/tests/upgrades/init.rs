@@ -42,13 +42,27 @@ fn renews_only_the_certificates(here: &Path) -> Result<()> {
     let [then, now] = ["init/then", "init/out/localhost"].map(|name| here.join(name).display().to_string());
     Launch::new("cp", ["-a", &now, &then]).run()?;
     fs::remove_dir_all(here.join("init/out/authority/issued"))?;
-    let arguments = INIT.split(' ').map(|word| word.replace("$HERE", &here.display().to_string()));
-    Launch::new(Programs::find()?.cli, arguments).run()?;
-    for file in ["signer.toml", "cli.toml", "node/ca.pem", "signer/custody-file-passphrase"] {
+    let cli = Programs::find()?.cli;
+    let init =
+        || Launch::new(&cli, INIT.split(' ').map(|word| word.replace("$HERE", &here.display().to_string()))).run();
+    let mut unchanged = vec!["node/ca.pem", "signer/custody-file-passphrase"];
+    if replicas_settings(&then)?.contains_key("operators") {
+        init()?;
+        assert_eq!(replicas_settings(&then)?, replicas_settings(&now)?);
+        unchanged.extend(["signer.toml", "cli.toml"]);
+    } else {
+        // A node without roles also gets its protections, once it has stated its rights.
+        let refusal = format!("{:#}", init().err().context("init has guessed the roles")?);
+        let lines = "operators = [\"admin\"]\nnode.operators.unlisted = \"none\"";
+        assert!(lines.lines().all(|line| refusal.contains(line)), "{refusal}");
+        let description = here.join("init/out/machines.toml");
+        fs::write(&description, format!("{lines}\n{}", fs::read_to_string(&description)?))?;
+        init()?;
+        assert!(replicas_settings(&now)?.contains_key("operators"));
+    }
+    for file in unchanged {
         assert_eq!(fs::read_to_string(format!("{then}/{file}"))?, fs::read_to_string(format!("{now}/{file}"))?);
     }
-    let [before, after] = [&then, &now].map(|folder| replicas_settings(folder));
-    assert_eq!(before?, after?);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/cli/src/commands/init/test-install.sh");
     Launch::new(script, [then, now]).run().map(drop)
 }
