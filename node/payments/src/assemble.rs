@@ -128,7 +128,7 @@ impl Payments {
             asking: Arc::default(),
             restore: restore.clone(),
             calls: calls.clone(),
-            network: network,
+            network,
             keys: keys.clone(),
             manager: manager.clone(),
             outcomes: outcomes.clone(),
@@ -148,7 +148,7 @@ impl Payments {
         });
         let sending = Arc::new(Sending {
             calls: calls.clone(),
-            network: network,
+            network,
             keys: keys.clone(),
             manager: manager.clone(),
             outcomes: outcomes.clone(),
@@ -168,7 +168,7 @@ impl Payments {
         });
         let offers = Arc::new(Offers {
             calls: calls.clone(),
-            network: network,
+            network,
             keys: keys.clone(),
             manager: manager.clone(),
             outcomes: outcomes.clone(),
