@@ -5,17 +5,21 @@ use crate::in_a_world;
 
 /// Such HTLCs have no output, and so need no signatures.
 const AMOUNT_MSAT: u64 = 1000;
+/// Two of these meet a crowded channel. With a round of failures, they still fit the forwards' share of its small slots.
+const HELD: usize = 12;
+const ROUND: usize = 6;
 
 #[test]
 fn p9_failed_forwards_into_a_crowded_channel_are_limited_and_other_payments_pass() {
     in_a_world(|mut world| {
         let [from, to] = ENDS;
         world.quiesce();
-        world.hold_forwards(20);
-        for round in 0..49 {
-            assert!(world.failures_reach_the_next_channel(10), "round {round}");
+        world.hold_forwards(HELD);
+        // The allowance is 500.
+        for round in 0..(500 - 2) / ROUND {
+            assert!(world.failures_reach_the_next_channel(ROUND), "round {round}");
         }
-        assert!(!world.failures_reach_the_next_channel(10));
+        assert!(!world.failures_reach_the_next_channel(ROUND));
 
         for [sender, receiver] in [[from, OURS], [OURS, to], [to, from]] {
             assert!(world.arrives(sender, receiver), "from {sender} to {receiver}");
@@ -23,14 +27,16 @@ fn p9_failed_forwards_into_a_crowded_channel_are_limited_and_other_payments_pass
         assert!(!world.failures_reach_the_next_channel(1));
 
         // The allowance is still empty, but the channel is no longer crowded.
-        world.payments[..20].iter().for_each(|held| world.peers[1].manager.fail_htlc_backwards(&held.hash));
+        world.payments[..HELD].iter().for_each(|held| world.peers[1].manager.fail_htlc_backwards(&held.hash));
         world.settle_peer(1);
         world.run_to_rest();
         assert!(world.arrives(from, to));
 
-        // That forward has earned twenty, of which the held ones take ten.
-        world.hold_forwards(20);
-        assert!(world.failures_reach_the_next_channel(10));
+        // That forward has earned twenty, of which the held ones take two.
+        world.hold_forwards(HELD);
+        for round in 0..(20 - 2) / ROUND {
+            assert!(world.failures_reach_the_next_channel(ROUND), "round {round}");
+        }
         assert!(!world.failures_reach_the_next_channel(1));
         assert!(world.violations.is_empty(), "{:#?}", world.violations);
     });
