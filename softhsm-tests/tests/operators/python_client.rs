@@ -1,4 +1,4 @@
-//! Runs the Python client from docs/reference/api.md, exactly as the page shows it.
+//! Runs the Python client from proto/README.md, exactly as the page shows it.
 
 use std::{fs, path::Path, process::Command};
 
@@ -13,7 +13,7 @@ const REPOSITORY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/..");
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_documented_python_client_gets_the_same_invoice_from_the_next_leader() {
-    let page = fs::read_to_string(Path::new(REPOSITORY).join("docs/reference/api.md")).unwrap();
+    let page = fs::read_to_string(Path::new(REPOSITORY).join("proto/README.md")).unwrap();
     let scene = Scene::start(Deployment::builder().replicas(2).durable(false)).await.unwrap();
     let folder = tempfile::tempdir().unwrap();
     let python = run(Command::new(Path::new(REPOSITORY).join("deploy/local/scripts/python.sh")).arg("grpc"));
