@@ -7,6 +7,23 @@
 //! 1. A snapshot moves them from the stored monitor into a row of their own ([`trim`]). The running monitor never changes.
 //! 2. No monitor gets a block with a commitment that it [`lacks`]. A leader hands over instead.
 //! 3. The takeover puts that one commitment back, and then gives the monitor the block.
+//!
+//! The leader checks the table `holdfast.revoked_commitments` for damage and gaps, every minute and whenever the doctor
+//! asks. Once that takes over half a second, it runs less often but at least daily, and the doctor shows the last result.
+//!
+//! | when | what happens |
+//! |---|---|
+//! | a block confirms a state that has moved | the leader steps down, and the next one reads that state and punishes the peer |
+//! | the row of that state is missing or damaged | the leader takes the peer's balance. Only a watchtower can take the HTLCs |
+//! | 80 MB have moved in one term | the leader steps down, because LDK cannot drop them while it runs. Until then, they take twice that in its memory |
+//!
+//! This lists the largest histories:
+//!
+//! ```sql
+//! SELECT encode(channel_id, 'hex') AS channel, octet_length(m.bytes) AS loaded_bytes, sum(octet_length(r.bytes)) AS moved_bytes
+//! FROM holdfast.monitors m LEFT JOIN holdfast.revoked_commitments r USING (channel_id)
+//! GROUP BY 1, 2 ORDER BY 3 DESC NULLS LAST, 2 DESC LIMIT 10;
+//! ```
 
 use bitcoin::{Transaction, Txid};
 use holdfast_encoding::{Commitments, Trimmed, is_commitment};

@@ -1,6 +1,9 @@
 //! Watches bitcoind's mempool for deposits.
 //!
 //! The wallet does not count unconfirmed coins, but operators want to see them coming.
+//!
+//! The leader lists the mempool every second, but less often if that would cost over 100 kB a second. With 100,000
+//! transactions in it, `seen` can take 67 seconds, and the doctor needs three lists to notice a dropped withdrawal.
 
 use std::{
     collections::{HashSet, VecDeque},

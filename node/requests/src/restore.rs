@@ -14,6 +14,25 @@
 //! When the operator accepts the loss, the signers' journal restores the payments. It cannot tell of every request. So the
 //! loss stays *undecided*, and the node denies nothing that it does not know, until the operator says that the rest has failed.
 //!
+//! While a loss is undecided, clients get these answers:
+//!
+//! | request | answer |
+//! |---|---|
+//! | a lookup of an unknown payment | `UNAVAILABLE` or `pending` from a gateway; `database-behind` from the leader |
+//! | a new payment without authorisation, or a restored one with neither authorisation nor preimage | stays `pending` |
+//! | a new withdrawal, which could take the input of a lost one | outcome unknown |
+//! | a refund, or a withdrawal or open with a key but no authorisation | outcome unknown |
+//!
+//! If there was no backup, or the audit log has a gap, new authorised payments wait too, and failed ones show as
+//! `pending`. A repetition still gets its outcome if the signers have its authorisation.
+//!
+//! No invoice expires meanwhile, because a lost internal payment may have paid it. One whose claim was lost stays open
+//! until its channel is resolved.
+//!
+//! For 90 days, only the leader answers lookups of failed or unknown payments. Clients also get `UNAVAILABLE` for a
+//! paid hash whose scope is lost, and from `CancelInvoice` if lost commits may have claimed the payment. `GetInvoice`
+//! answers `INTERNAL` for a lost invoice that was paid.
+//!
 //! The signers can be the ones that have lost a channel. That holds only this channel: see [`Restore::forgotten`].
 //!
 //! If the guard went back in time together with the database, only the peers can tell, or the chain: see [`image`] and

@@ -1,7 +1,15 @@
-//! Finds the options with which a bitcoind would refuse our claims. docs/how-to/bitcoinds.md lists all that matter.
+//! Finds the options with which a bitcoind would refuse our claims. docs/how-to/bitcoinds.md lists those that it misses.
 //!
 //! `getmempoolinfo` reports most of them. Bitcoin Core does not report `dustrelayfee`, so the caller shows it a
 //! [transaction](anchor_probe) with anchors.
+//!
+//! | option | effect |
+//! |---|---|
+//! | `dustrelayfee` above 3 sat/vB | refuses every commitment with anchors, and small change |
+//! | `minrelaytxfee` above 1 sat/vB | refuses a commitment that pays less. Before Bitcoin Core 31, a child does not help |
+//! | `incrementalrelayfee` above 1 sat/vB | refuses a bump that adds only 1 sat/vB |
+//! | a lower `limitclustercount` or `limitclustersize` | refuses a large claim, or one that spends unconfirmed change |
+//! | `mempoolfullrbf=0`, in Bitcoin Core 28 | refuses a claim that must replace a transaction without the RBF signal |
 
 use bitcoin::{
     Amount, OutPoint, ScriptBuf, Transaction, TxIn, TxOut, Txid, absolute::LockTime, hashes::Hash, transaction::Version,

@@ -11,6 +11,8 @@
 //! - The channels that have advanced since then stay defended, and the guard stays writable. Otherwise, a peer could route
 //!   payments through us first, and then show its proof to keep us from claiming them.
 //!
+//! After an operator has accepted the loss, a further proof closes only its own channel.
+//!
 //! All this is kept in notes, so that signers of earlier releases can share the guard.
 
 use std::collections::BTreeMap;

@@ -2,6 +2,9 @@
 //! another has found expired.
 //!
 //! It is kept in a note, so that signers of earlier releases can share the guard.
+//!
+//! A signer ignores a clock that is a day or more ahead. On the main network, a new day also needs a block whose time
+//! is at most three hours short of it.
 
 use crate::{
     notes::{CURRENT, Note, Stored},

@@ -20,6 +20,16 @@
 //! | a claim with a deadline | the higher rate, because overpaying costs less than missing the deadline |
 //! | a demand on a peer | the lower rate |
 //! | a commitment, a withdrawal or a sweep | its previous rate, moved just far enough to lie between the two. After a start, the lower rate |
+//!
+//! If a bitcoind can also estimate from its mempool, the node asks only for the estimate from recent blocks, which a
+//! quiet minute does not lower.
+//!
+//! The node accepts these rates, in sat/vB, from a peer that has opened a channel:
+//!
+//! | commitment | at least | at most |
+//! |---|---|---|
+//! | with anchors | 1, because a child can pay the rest | 250, or the estimate for two blocks plus 10 % plus 10, if that is more |
+//! | without anchors | half the estimate for 100 blocks | 250, or twice that sum, if that is more |
 
 mod reports;
 

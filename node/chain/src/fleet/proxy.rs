@@ -1,4 +1,8 @@
 //! Rehearses the largest request and the longest call. A proxy with its usual limits refuses both, but passes all others.
+//!
+//! Every hour, the replicas test that a request of 8 MB passes within 20 seconds. An hour after its start, each also
+//! searches the UTXO set through every `https` address, and repeats that hourly until it succeeds. bitcoind refuses
+//! other searches meanwhile.
 
 use std::{
     sync::{MutexGuard, PoisonError},

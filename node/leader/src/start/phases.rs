@@ -1,4 +1,16 @@
 //! Measures the phases of a takeover.
+//!
+//! | phase | what the new leader does |
+//! |---|---|
+//! | `signer-term` | asks the signers for the newest term |
+//! | `end-old-leader` | ends the old leader's sessions in Postgres |
+//! | `raise-term` | raises the term in Postgres |
+//! | `announce-and-load` | announces the term to a signer, and reads what its own copy of the node lacks |
+//! | `tip` | finds the newest block |
+//! | `read-monitors`, `wallet-and-graph`, `read-manager` | decodes the stored state: LDK's channel monitors, the wallet, the network graph, and LDK's channel manager |
+//! | `ask-signer` | compares each channel with the signers' record of it |
+//! | `sync` | catches up with the chain |
+//! | `assemble`, `start` | finishes the channel updates that the old leader began, and admits peers |
 
 use std::{
     collections::BTreeMap,

@@ -1,4 +1,10 @@
 //! Builds the transaction of a withdrawal that nothing has paid, and has it signed and sent.
+//!
+//! A restored database may lack a withdrawal that was sent. The signers still know its order, and one of its inputs.
+//!
+//! When a client repeats the withdrawal under its idempotency key, the node looks for the transaction in the mempool
+//! and the chain. If neither has it, the node builds a new one with that same input, so only one of the two can
+//! confirm. If it cannot spend that input, it answers that the withdrawal may be sent.
 
 use std::ops::Range;
 

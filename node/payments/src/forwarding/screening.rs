@@ -3,6 +3,14 @@
 //! LDK 0.2 has no hook for that. But it parks an HTLC whose sender asks it to hold it, after all of its own checks. So
 //! the gate marks each possible forward that way, and this module releases or fails it. Parked HTLCs are part of the
 //! committed manager, and LDK fails them itself before they expire.
+//!
+//! For the signer's sake, a forward fails with `temporary_channel_failure` if:
+//!
+//! - the hash belongs to an invoice or a running payment of ours, or to a forward that was paid or has lost its
+//!   incoming HTLC, and has not ended;
+//! - the incoming channel has closed, or has too few confirmations: three if the peer opened it, and one if we did;
+//! - the node is three or more blocks behind the signer, so the HTLC may have expired;
+//! - it exceeds the daily loss limit.
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},

@@ -2,6 +2,13 @@
 //!
 //! Nobody else sees them. The signers get blocks without witnesses, and an old channel monitor does not know the HTLC. The
 //! database may even lack the channel. So the leader reads every HTLC claim in the blocks since the backup.
+//!
+//! It begins a day before the backup, and reads at most the last 2016 unpruned blocks. `database decide --failed` waits
+//! for that, and refuses a payment that the payee has claimed or still can. It answers `UNAVAILABLE` while the replicas'
+//! bitcoinds are six or more blocks behind the signers.
+//!
+//! The signers count an HTLC as paid once it is unclaimed 144 blocks after its expiry. An operator can declare that
+//! payment failed only if the search has read all blocks since the backup.
 
 use std::{
     collections::HashMap,

@@ -4,6 +4,19 @@
 //! The note travels with the request for approval, so no HTLC leaves without one. A restored payment is an ordinary row:
 //! lookups, lists, scopes and repetitions need to know nothing about the loss. It has succeeded if the journal has its
 //! preimage, and otherwise [waits for its outcome](super::lost).
+//!
+//! Fees return while the signers have the order, which is at least a day. Altogether, a restore brings back this:
+//!
+//! | lost | what comes back |
+//! |---|---|
+//! | the outcome of a payment or refund | the outcome that the signers know |
+//! | a whole payment, or a retry | the payment, under a new index, with its key, scope and outcome |
+//! | an internal payment | the same, and its invoice is settled. A crash can lose this record: then repeat the payment |
+//! | a withdrawal | on repetition, its transaction, or a replacement |
+//! | the payment of your invoice | the settlement, under a new index, until 15 days after the payment and the invoice's expiry |
+//! | that invoice too, or a keysend to you | a keysend with the label `owner-lost`, without preimage or scope |
+//! | an address | the address and its deposits, with that label and no scope |
+//! | newer states of a held payment's channel | nothing. You cannot settle it, because it may have gone back |
 
 use std::{
     collections::HashMap,

@@ -1,6 +1,17 @@
 //! When clients were told that something is not paid. A call that arrived before that must not pay any more.
 //!
 //! Times are [moments](Moment) of a leader's monotonic clock, so no two machines need to agree on the time of day.
+//!
+//! | the client hears | these earlier calls cannot begin to pay |
+//! |---|---|
+//! | its call has failed, or the leader refuses it | all with its payment hash or idempotency key |
+//! | `FAILED` or `NOT_FOUND` from tracking, a stream or a webhook | all payments |
+//! | a list of payments, unless it asked only for successes | all payments |
+//! | `FAILED` or `NOT_FOUND` from `GetWithdrawal` | all withdrawals |
+//! | a list of transactions or withdrawals | all withdrawals that neither list has |
+//!
+//! Such an answer first waits for calls that are on their way: up to 5 seconds for a silent gateway, and 0.5 seconds
+//! for a request's body.
 
 use std::{
     collections::BTreeSet,

@@ -5,6 +5,12 @@
 //!
 //! After a [long absence](holdfast_proto::absence), the node *listens* before it acts: it takes no request, and fails no
 //! payment, until each peer has had the chance to show such a proof.
+//!
+//! It listens if a signer starts six or more blocks behind or, on the main network, if the newest block is an hour old.
+//!
+//! Until all peers have answered, or for at most 60 seconds, the leader holds back force-closes, and answers requests
+//! with `UNAVAILABLE`. Each signer refuses force-closes and withdrawals for up to 60 seconds from the first, under the
+//! rule `listening`.
 
 use std::{collections::BTreeSet, time::Duration};
 

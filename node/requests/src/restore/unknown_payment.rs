@@ -6,6 +6,12 @@
 //!
 //! The wallet adopts the transaction, and so the next leader would not find it again. That is why this hold is stored.
 //! The node never marks the guard itself, because that closes every channel.
+//!
+//! The check ignores transactions that a rescan finds, and those from before the node first ran it. It is off for 90
+//! days after an operator accepts a loss.
+//!
+//! A new leader searches the mempools of all its bitcoinds first. A withdrawal gets `UNAVAILABLE` if the search takes
+//! over five seconds, or while every bitcoind is still loading its mempool after a start.
 
 use bitcoin::{Transaction, absolute::LockTime};
 use holdfast_commit::{kv::BufferedKv, stored};

@@ -11,6 +11,15 @@
 //! A question about a settled transaction itself needs a [`Wallet::recall`] first, which undoes its move. So the code that
 //! answers has no second way for old transactions. Only lists read the rows directly.
 //!
+//! A spent transaction settles after 2,016 blocks. Every replica keeps these in memory for good:
+//!
+//! | for each | bytes |
+//! |---|--:|
+//! | address that you give out, which a cold start derives again | 100, and 50 more once it is paid |
+//! | change address | 300 |
+//! | withdrawal, bump, consolidation or closed channel | 600 |
+//! | label | 300, and its text |
+//!
 //! Uses `transactions`, `addresses` and `storage`.
 
 mod choice;

@@ -11,6 +11,10 @@
 //! For example, a sweep spends an HTLC of 5,000,000 sat, and a revoked balance of 999 sat whose delay ends. At 100 sat/vB,
 //! it may pay 14,000 sat for the first, 999 sat for the second, and what is left of the budget.
 //!
+//! The budget is zero while the guard is down. A channel that has been idle for 60 days gets nothing from it, except
+//! for penalties. In the last six blocks of its delay, a revoked balance may pay with its whole value, because waiting
+//! would lose all of it.
+//!
 //! The check trusts the heights and the fee estimate of the signer's bitcoind.
 
 use bitcoin::{Amount, FeeRate, OutPoint, Weight};

@@ -2,6 +2,10 @@
 //!
 //! Until its delay ends, only we can spend a revoked balance. A penalty that a replica has built would be a rival for it:
 //! the thief could pin it, or void it before each block, until the peer takes everything.
+//!
+//! So only the watchtower may take it in the first half of the delay. A signer with a bitcoind keeps this rule even
+//! while that is down. Others keep it for two days after a watchtower last ran. It does not apply below 1,000 sat, or
+//! to a channel whose records are lost.
 
 use bitcoin::{Amount, OutPoint};
 

@@ -3,6 +3,21 @@
 //! Notes get three fifths of the memory, and channels the rest. What can wait stops first. The watchtower, blocks,
 //! operators' orders and force-closes need no room. The [`archive`] may grow by the quota each day, and further
 //! records stay in memory until midnight.
+//!
+//! These figures are calculated for the default. The first three count all invoices and keysends, averaged over 16
+//! days, and a withdrawal as an eighth of one.
+//!
+//! | what stops | near |
+//! |---|---|
+//! | keysends and payments to offers, below 1,000 sat | 16 a second |
+//! | all keysends and payments to offers | 21 a second |
+//! | new invoices and probes | **24 a second,** or fewer if invoices last for weeks |
+//! | new channels | 50,000 channels |
+//! | archiving, until midnight | 25 million records in a day. A withdrawal counts as five, so 60 a second reach that, or fewer if they fail |
+//! | new invoices, until archiving resumes | at most 1.2 million unpaid invoices or 2.5 million payments after that |
+//! | forwards, and payments without authorisation | 3.4 million HTLCs after that |
+//! | authorised payments and invoices | 4.4 million HTLCs after that |
+//! | the watchtower | never |
 
 use super::Bound;
 use crate::{

@@ -1,4 +1,8 @@
 //! What a defence costs, by the weights that the watchtower plans with, and whether a watchtower can pay for it.
+//!
+//! Once the day's fees for deadlines are used up, the signers leave claims to the watchtower. They rely on that only
+//! while a watchtower has worked in the last 15 minutes, and its reserve covers its need. Otherwise, the leader's
+//! claims count against the daily allowance, as far as that lasts.
 
 use bitcoin::Weight;
 use holdfast_proto::closing::weight;

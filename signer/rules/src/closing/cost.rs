@@ -1,4 +1,13 @@
 //! Adds up what closes, breaches and claims can cost in a day, while the defended fee rate is enough.
+//!
+//! With the default settings, the most expensive close costs:
+//!
+//! | for | at 100 sat/vB |
+//! |---|--:|
+//! | the commitment's fee | 1,450,000 sat |
+//! | a child that gets it confirmed (CPFP) | 606,500 sat |
+//! | a claim of 50,400 sat for each HTLC and both balances | 6,552,000 sat |
+//! | **one place** | **8,608,500 sat** |
 
 use super::{fee_limit_sat, fee_pass, places, slots};
 use crate::{

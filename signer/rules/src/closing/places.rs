@@ -2,6 +2,12 @@
 //!
 //! A channel takes its places when we fund it, or with its first HTLC. Until then it holds nothing but the peer's gifts, so
 //! a stranger who only asks for channels takes none. A closed channel keeps its places until midnight.
+//!
+//! A channel whose funding never confirms keeps its places for two weeks, or until a double-spend of its funding has
+//! six confirmations.
+//!
+//! The last quarter of the quota is for peers that an operator has connected to or listed, and for peers whose
+//! confirmed capacity with us exceeds one place's cost for each of their channels.
 
 use holdfast_proto::closing;
 

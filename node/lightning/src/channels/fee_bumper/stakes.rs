@@ -1,4 +1,13 @@
 //! Reads from LDK's events what a claim is worth, and when it is due.
+//!
+//! A claim without a deadline bids the estimate for 12 blocks, and waits if that exceeds its limit.
+//!
+//! | claim | deadline | pays at most |
+//! |---|---|---|
+//! | our commitment without HTLCs; a sweep | none | 5 % of its value, or 10,000 sat if that is at most half |
+//! | our commitment with HTLCs | 6 blocks before its first HTLC's deadline, and at most 30 blocks away | the HTLCs in both sides' commitments, plus the first row's limit for our balance |
+//! | an incoming HTLC of our commitment | its expiry | its value |
+//! | an outgoing HTLC of our commitment | 36 blocks after its expiry | its value |
 
 use std::{cmp::Reverse, collections::BTreeSet};
 

@@ -4,6 +4,17 @@
 //! Orders with one hash share a [`Life`], and so do those with one idempotency key and payee. Its grant and all that it
 //! has ever spent must fit its amount, so a repetition adds nothing. Only a grant counts against a cap.
 //!
+//! For an operator, that means:
+//!
+//! - An unused order lasts until a day after its expiry. Another for the same payment hash, or the same address and
+//!   amount, adds nothing.
+//! - A running Lightning payment keeps its money for up to 30 days, even if its operator is revoked.
+//! - An order for an offer pays one unexpired invoice, up to that invoice's amount and the fee limit.
+//! - One for a withdrawal covers every replacement that has the same first input. If another transaction spends that
+//!   input, it is usable again after six confirmations.
+//!
+//! The modules:
+//!
 //! - `admission`: how a life begins; [`outcome`]: what has become of it;
 //! - `lightning`: its grants for hashes and offers; [`onchain`]: those for addresses, channels and fees;
 //! - [`archiving`]: how it leaves the memory;
