@@ -1,6 +1,6 @@
 //! Checks that the gateway ignores no field of LND's requests in silence.
 //!
-//! A handler obeys a field, or the reference names it for that call as refused or as without effect. So a new field or
+//! A handler obeys a field, or the README names it for that call as refused or as without effect. So a new field or
 //! call in the `.proto` files fails here until you decide which.
 
 use std::collections::BTreeSet;
@@ -9,7 +9,7 @@ use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use super::methods;
 
-const PAGE: &str = include_str!("../../../../docs/reference/lnd-api.md");
+const PAGE: &str = include_str!("../../README.md");
 
 /// Each entry has a message, and those of its fields that the handlers obey. They may still refuse some values.
 const OBEYED: &[(&str, &str)] = &[
@@ -143,7 +143,7 @@ fn every_field_of_a_request_is_obeyed_or_documented_as_refused_or_without_effect
             }
         }
     }
-    assert!(silent.is_empty(), "obey these fields, or name them in lnd-api.md: {silent:#?}");
+    assert!(silent.is_empty(), "obey these fields, or name them in node/gateway/README.md: {silent:#?}");
 
     let listed = OBEYED.iter().flat_map(|(message, names)| names.split(' ').map(move |it| format!("{message}.{it}")));
     let stale: Vec<_> = listed.filter(|name| !reached.contains(name)).collect();
