@@ -1,4 +1,4 @@
-"""Reads the commands of docs/how-to/aws.md, so that the check runs those and no others."""
+"""Reads the commands of docs/how-to/aws.md and deploy/aws/README.md, so that the check runs those and no others."""
 
 import re
 from pathlib import Path
@@ -19,7 +19,7 @@ curl() { cp /shared/rds-ca.pem "$2"; }
 
 class Page:
     def __init__(self, sources: Path) -> None:
-        self.text = (sources / "docs/how-to/aws.md").read_text()
+        self.text = "".join((sources / page).read_text() for page in ("docs/how-to/aws.md", "deploy/aws/README.md"))
 
     def commands(self, words: str) -> str:
         """The one block of commands that contains these words."""

@@ -74,7 +74,7 @@ for own in "{\"$aws-scheme\":\"internal\"}" "{\"$aws-internal\":\"true\"}"; do
   gives secrets "annotations: $own" --set-json "peers.annotations=$own"
 done
 # shellcheck disable=SC2016 # These are the fences of a block in Markdown.
-eks=$(sed -n '/^```yaml/,/^```$/{/^```/!p}' ../../docs/how-to/kubernetes.md)
+eks=$(sed -n '/^```yaml/,/^```$/{/^```/!p}' README.md)
 gives secrets "\"$aws-type\":\"nlb\"" --values - <<<"$eks"
 gives secrets "\"$aws-eip-allocations\":\"eipalloc-" --values - <<<"$eks"
 # Without clients, the gateways' policy must have no rule: one with an empty list would admit everybody.

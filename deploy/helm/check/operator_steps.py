@@ -9,7 +9,7 @@ from control_plane import NAMESPACE
 from system import demand, run, write
 
 HELM = Path(__file__).resolve().parent.parent
-PAGE = HELM.parent.parent / "docs/how-to/kubernetes.md"
+PAGES = (HELM.parent.parent / "docs/how-to/kubernetes.md", HELM / "README.md")
 
 
 def describe(release: str, signer: str, shared_guard: bool) -> None:
@@ -31,9 +31,10 @@ def describe(release: str, signer: str, shared_guard: bool) -> None:
 
 
 def block(language: str, words: str) -> str:
-    """Returns the page's one block in this language that contains these words."""
-    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", PAGE.read_text()) if words in it]
-    demand(len(blocks) == 1, f"{len(blocks)} blocks of the page contain {words!r}")
+    """Returns the pages' one block in this language that contains these words."""
+    text = "".join(page.read_text() for page in PAGES)
+    blocks: list[str] = [it for it in re.findall(rf"(?s)```{language}\n(.*?)```", text) if words in it]
+    demand(len(blocks) == 1, f"{len(blocks)} blocks of the pages contain {words!r}")
     return blocks[0]
 
 
