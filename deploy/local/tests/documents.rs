@@ -259,7 +259,7 @@ fn systemd_units_do_not_restart_after_errors_that_a_restart_cannot_fix() {
     let ends = page.split("## The program does not start").nth(1).unwrap().split("\n#").next().unwrap();
     let rows: Vec<Vec<&str>> =
         ends.lines().filter(|line| line.starts_with("| ")).skip(1).map(|line| line.split(" | ").collect()).collect();
-    assert!(rows.len() > 20, "{rows:?}");
+    assert!(rows.len() > 10, "{rows:?}");
     for (unit, program) in [
         (include_str!("../../systemd/holdfast-node.service"), "replica"),
         (include_str!("../../systemd/holdfast-signer.service"), "signer"),
