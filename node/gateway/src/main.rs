@@ -68,9 +68,9 @@ struct Cli {
 enum Command {
     /// Serve clients and deliver webhooks. On SIGTERM, answer the calls in flight and exit
     Run(commands::run::Run),
-    /// Create the files of [api] that are missing: a certificate for clients, its key, and the key for tokens
+    /// Create the files of [api] that are missing: a certificate for clients, its key, and the key for macaroons
     Init(commands::init::Init),
-    /// Make and revoke tokens
+    /// Make and revoke macaroons (tokens)
     #[command(subcommand)]
     Token(commands::token::Command),
     /// Copy the invoices and payments of a running LND, so that your software can move here. Safe to repeat

@@ -29,13 +29,13 @@ const RANDOM: usize = 12;
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Make a token and print it. Nothing stores it, so note its id, which goes to stderr
+    /// Make a macaroon and print it. Nothing stores it, so note its id, which goes to stderr
     New(New),
-    /// Make all gateways refuse a token within seconds, for good
+    /// Make all gateways refuse a macaroon within seconds, for good
     Revoke {
         #[command(flatten)]
         file: ConfigFile,
-        /// The token's id. The gateway's log names it with each payment
+        /// The macaroon's id. The gateway's log names it with each payment
         #[arg(value_parser = id)]
         id: String,
     },
@@ -60,7 +60,7 @@ pub struct New {
     /// The most that it may spend in a day, at all gateways together
     #[arg(long, value_name = "AMOUNT", value_parser = value::msat)]
     max_daily: Option<u64>,
-    /// Keep it to the invoices, payments, addresses and idempotency keys of the tokens with this scope
+    /// Keep it to the invoices, payments, addresses and idempotency keys of the macaroons with this scope
     #[arg(long, value_name = "NAME")]
     scope: Option<Scope>,
     /// Show it the preimages of open invoices, as Alby Hub needs. With one, a node on the route can take the payment
@@ -69,7 +69,7 @@ pub struct New {
     /// Let it accept and refuse new channels without the role admin
     #[arg(long, conflicts_with_all = ["scope", "preimages"])]
     screening: bool,
-    /// Print what this client needs, instead of the bare token
+    /// Print what this client needs, instead of the bare macaroon
     #[arg(long = "for", value_name = "CLIENT")]
     client: Option<Client>,
     /// Where that client reaches the gateway [default: api.listen]
@@ -85,7 +85,7 @@ enum Client {
     Lnbits,
     /// A URI for wallets and dashboards
     Lndconnect,
-    /// A file for `curl --config`, which keeps the token out of the list of processes
+    /// A file for `curl --config`, which keeps the macaroon out of the list of processes
     Curl,
     /// Bytes for a file that `lncli --macaroonpath` reads
     Lncli,
