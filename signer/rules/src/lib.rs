@@ -94,8 +94,8 @@ rules! {
     "While signing is restricted" {
         /// Everything that does not recover your own funds, while an operator has paused signing.
         Paused = "paused",
-        /// The same, while the guard lacks records. Afterwards, new states of channels whose newest record was lost.
-        /// After a restore of the whole node, also new payments, withdrawals and forwards.
+        /// The same, while the signer database lacks records. Afterwards, new states of channels whose newest record
+        /// was lost. After a restore of the whole node, also new payments, withdrawals and forwards.
         GuardBehind = "guard-behind",
         /// A cooperative close of such a channel, until an operator has confirmed the peer's share. The same for a close
         /// or a new state of a channel that was last used with `guard.redb`.
@@ -142,11 +142,12 @@ rules! {
     }
 
     "The whole node" {
-        /// A forward, or anything else without an order, that does not fit into its part of the loss bound. Also
-        /// a new channel without a place or without anchors, and more HTLCs than a channel has slots.
+        /// A forward, or anything else without an authorisation, that does not fit into its part of the daily loss
+        /// limit. Also a new channel beyond the channel quota or without anchors, and more HTLCs than a channel has
+        /// slots.
         LossBound = "loss-bound",
-        /// A payment of yours without an order, while forwards in flight take its room in the bound. The node asks again until the
-        /// payment's time is up, so this is no fault, and raises no alert.
+        /// A payment of yours without an authorisation, while forwards in flight take its headroom. The node asks again
+        /// until the payment's time is up, so this is no fault, and raises no alert.
         NoRoom = "no-room",
     }
 
@@ -155,8 +156,8 @@ rules! {
         Balance = "balance",
         /// Crediting a peer with a payment without its preimage, which you need to claim the incoming one.
         PaymentPreimage = "payment-preimage",
-        /// An outgoing payment that neither an incoming payment nor an order covers, and an invoice with the hash of a
-        /// payment that you forward.
+        /// An outgoing payment that neither an incoming payment nor an authorisation covers, and an invoice with the
+        /// hash of a payment that you forward.
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
         PaymentExpiry = "payment-expiry",
@@ -170,12 +171,12 @@ rules! {
     }
 
     "The money on the chain" {
-        /// Paying anybody but the node itself and the channels that it opens, unless an operator has ordered it.
+        /// Paying anybody but the node itself and the channels that it opens, unless an operator has authorised it.
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
-        /// An excessive fee, and too many fees in one day. Splitting coins also counts with the fee for
-        /// spending the additional ones.
+        /// An excessive fee, and too many fees in one day. Splitting UTXOs also counts with the fee for spending the
+        /// additional ones.
         OnchainFee = "onchain-fee",
         /// While a watchtower runs, a replica's penalty for the peer's balance in the first half of its delay. The
         /// watchtower takes that, so this is no fault, and raises no alert.
@@ -184,13 +185,15 @@ rules! {
         CloseDestination = "close-destination",
     }
 
-    "Orders, invoices and blocks" {
-        /// An order that has expired, is for another node, or is not signed by an operator who may sign orders. Paying
-        /// an order for an offer to an invoice that has expired. Signing a message without an order.
+    "Authorisations, invoices and blocks" {
+        /// A signed authorisation that has expired, is for another node, or is not signed by an operator who may sign
+        /// one. Paying one for an offer to an invoice that has expired. Signing a message without one.
         Order = "order",
-        /// An order, or a call that loosens a limit, while it waits for its approvers or for the policy's delay.
+        /// An authorisation, or a call that loosens a limit, while it waits for its approvers or for the policy's
+        /// delay.
         ApprovalPending = "approval-pending",
-        /// An order that an approver has rejected or that has waited too long, and a vote by a key that the policy lacks.
+        /// An authorisation that an approver has rejected or that has waited too long, and a vote by a key that the
+        /// policy lacks.
         Quorum = "quorum",
         /// An invoice for another node or network, one that is valid for too long, or one whose hash was paid
         /// with less.

@@ -12,13 +12,13 @@ fn the_page_of_all_rules_is_current() {
         "\
 # The signer's rules
 
-If the signer refuses a request, the error names the rule. So do the signer's log, its journal and the metric
+If the signer refuses a request, the error names the rule. So do the signer's log, its audit log and the metric
 `holdfast_signer_refusals_total{rule}`. Was [a request refused](../how-to/limits.md)? [What the
 signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
-allowance** is one budget for several rules: they refuse only what costs more than is left of it. By default it is 5 %
-of the bound. [You can change it](../how-to/limits.md).
+allowance** is the daily limit without authorisation. Several rules share it: they refuse only what costs more than is left
+of it. By default it is 5 % of the daily loss limit. [You can change it](../how-to/limits.md).
 
 *Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*
 ",
