@@ -1,0 +1,83 @@
+// What both programs use: the books, the gateway's client, and an HTTP server.
+
+import { readFileSync } from "node:fs";
+import { createServer, type IncomingMessage } from "node:http";
+import Database from "libsql";
+import createClient from "openapi-fetch";
+import type { components, paths } from "./holdfast.js";
+
+export type Schemas = components["schemas"];
+
+const [folder, gatewayAddress, port] = process.argv.slice(2);
+
+export function read(file: string): string {
+  return readFileSync(`${folder}/${file}`, "utf8").trim();
+}
+
+const books = new Database(`${folder}/books.db`);
+books.exec(`PRAGMA busy_timeout = 5000; PRAGMA synchronous = FULL; ${read("books.sql")}`);
+
+/** Select amounts as text, because a number cannot hold every 64-bit integer. */
+export function select<Row = Record<string, string>>(statement: string, ...values: unknown[]): Row[] {
+  return books.prepare(statement).all(values) as Row[];
+}
+
+/** Runs and commits one statement. */
+export function change(statement: string, ...values: unknown[]): void {
+  try {
+    books.prepare(statement).run(values);
+  } catch (error) {
+    const isRefused = error instanceof Database.SqliteError && error.code.startsWith("SQLITE_CONSTRAINT");
+    throw isRefused ? new HttpError(400, error.message) : error;
+  }
+}
+
+/** Reads the token again, so that you can replace it. The timeout outlasts the gateway's wait for a leader. */
+export function gateway(tokenFile: string) {
+  return createClient<paths>({
+    baseUrl: `https://${gatewayAddress}`,
+    headers: { Authorization: `Bearer ${read(tokenFile)}` },
+    fetch: (request) => fetch(request, { signal: AbortSignal.timeout(90_000) }),
+  });
+}
+
+/** An error whose message the caller may see. */
+export class HttpError extends Error {
+  constructor(
+    readonly status: number,
+    message: string,
+  ) {
+    super(message);
+  }
+}
+
+/** Returns an invoice that has its owner before anybody can pay it. */
+export async function createInvoice(
+  tokenFile: string,
+  customer: string,
+  body: { amount_msat: string; description_hash?: string; expiry?: string },
+): Promise<string> {
+  const { data, error } = await gateway(tokenFile).POST("/holdfast/v1/invoices", { body });
+  if (!data?.invoice) throw new Error(JSON.stringify(error));
+  change("INSERT INTO owners VALUES (?, ?)", data.payment_hash, customer);
+  return data.invoice;
+}
+
+/** Answers each request with JSON, and resolves once the port is open. */
+export function serve(
+  answer: (request: IncomingMessage) => Promise<object>,
+  describe: (error: Error) => object,
+  headers: Record<string, string> = {},
+): Promise<void> {
+  const server = createServer(async (request, response) => {
+    const reply = (status: number, body: object) =>
+      response.writeHead(status, { "Content-Type": "application/json", ...headers }).end(JSON.stringify(body));
+    try {
+      reply(200, await answer(request));
+    } catch (error) {
+      if (!(error instanceof HttpError)) console.error(error);
+      reply(error instanceof HttpError ? error.status : 503, describe(error as Error));
+    }
+  });
+  return new Promise((resolve) => server.listen(Number(port), "127.0.0.1", resolve));
+}
