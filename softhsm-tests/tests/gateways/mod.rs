@@ -5,6 +5,7 @@ mod budgets;
 mod clients;
 mod controls;
 mod crowding;
+mod examples;
 mod figures;
 mod grpc;
 mod hijacked;
