@@ -1,6 +1,7 @@
 //! LND's lists on a node with a past. The gateway asks for what it needs, and does not page through the rest.
 
 use anyhow::Result;
+use base64::{Engine, prelude::BASE64_URL_SAFE};
 use holdfast_local::{Probe, web};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -66,5 +67,19 @@ async fn forwards_are_paged_from_the_oldest_and_expired_invoices_are_not_pending
     let pending = rest.get("/v1/invoices?pending_only=true").await?;
     assert_eq!(all(&pending["invoices"], "add_index"), [first, last]);
     assert_eq!(calls("ListPayments").await? - before, 2.0, "one for the open invoices, and one for the held ones");
+
+    let mut tracked = Vec::new();
+    for key in ["a", "b", "c"] {
+        let request =
+            json!({ "node_id": scene.alice().node_id().to_string(), "amount_msat": 9000, "idempotency_key": key });
+        let paid = rest.ok("POST /holdfast/v1/payments/keysend", request).await?;
+        scene.whole_payment(text(&paid["payment_id"])).await?;
+        let hash = BASE64_URL_SAFE.encode(hex::decode(text(&paid["payment_hash"]))?);
+        tracked.push(rest.get(&format!("/v2/router/track/{hash}")).await?["result"].take());
+    }
+    assert_ne!(number(&tracked[0]["htlcs"][0]["route"]["hops"][0]["chan_id"]), 0);
+    let before = [calls("ListPayments").await? + 1.0, calls("GetPayment").await?];
+    assert_eq!(rest.get("/v1/payments?include_incomplete=true").await?["payments"], json!(tracked));
+    assert_eq!([calls("ListPayments").await?, calls("GetPayment").await?], before, "a page with routes is one call");
     Ok(())
 }

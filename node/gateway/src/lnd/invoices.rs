@@ -216,6 +216,7 @@ pub async fn list(call: Call, request: lnrpc::ListInvoiceRequest) -> Result<lnrp
         length: if request.num_max_invoices == 0 { 100 } else { request.num_max_invoices },
         reversed: request.reversed,
         created: [request.creation_date_start, request.creation_date_end],
+        include_parts: true,
     };
     let keep: fn(&v1::Payment) -> bool = if request.pending_only { |payment| !payment.expired } else { |_| true };
     let invoices = page.read(&call, keep, |own| all_with_channels(&call, own)).await?;

@@ -21,6 +21,7 @@ pub struct Page {
     pub reversed: bool,
     /// The first and the last second of creation, or 0.
     pub created: [u64; 2],
+    pub include_parts: bool,
 }
 
 impl Page {
@@ -83,7 +84,7 @@ impl Page {
                 since,
                 until,
                 start,
-                include_parts: direction == v1::PaymentDirection::Inbound,
+                include_parts: self.include_parts,
                 // LND lists an invoice that has expired as cancelled.
                 only_payable: direction == v1::PaymentDirection::Inbound && *status == v1::PaymentStatus::Pending,
                 ..Default::default()

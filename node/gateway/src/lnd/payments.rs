@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::{StreamExt, TryStreamExt, future::join_all, stream};
+use futures::future::join_all;
 use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -118,8 +118,9 @@ pub async fn list(call: Call, request: lnrpc::ListPaymentsRequest) -> Result<lnr
         length: if request.max_payments == 0 { 5000 } else { request.max_payments },
         reversed: request.reversed,
         created: [request.creation_date_start, request.creation_date_end],
+        include_parts: !request.omit_hops,
     };
-    let payments = page.read(&call, |_| true, |own| with_routes(&call, own, request.omit_hops)).await?;
+    let payments = page.read(&call, |_| true, |own| confirmed(&call, own)).await?;
     let [first_index_offset, last_index_offset] = ends(&payments);
     let total_num_payments = if request.count_total_payments { count(&call).await? } else { 0 };
     Ok(lnrpc::ListPaymentsResponse { payments, first_index_offset, last_index_offset, total_num_payments })
@@ -134,18 +135,16 @@ async fn count(call: &Call) -> Result<u64, Status> {
     Ok(unsigned(own.saturating_add(earlier)))
 }
 
-async fn with_routes(call: &Call, page: Vec<v1::Payment>, omit_hops: bool) -> Result<Vec<lnrpc::Payment>, Status> {
-    let with_route = |listed: v1::Payment| {
-        let call = call.clone();
-        async move {
-            let has_parts = listed.status() != PaymentStatus::Pending && !omit_hops;
-            let found = if has_parts { find(&call, listed.payment_id.clone(), Outbound).await? } else { None };
-            Ok::<_, Status>(found.unwrap_or(listed))
-        }
-    };
-    let page: Vec<v1::Payment> = stream::iter(page).map(with_route).buffered(4).try_collect().await?;
+async fn confirmed(call: &Call, page: Vec<v1::Payment>) -> Result<Vec<lnrpc::Payment>, Status> {
     call.confirm_failures(&page).await?;
-    Ok(page.iter().map(|it| payment(it, None)).collect())
+    let show = |mut listed: v1::Payment| {
+        // The list shows a pending payment with one attempt that has the sums.
+        if listed.status() == PaymentStatus::Pending {
+            listed.parts.clear();
+        }
+        payment(&listed, None)
+    };
+    Ok(page.into_iter().map(show).collect())
 }
 
 /// The payment of the earlier node, unless the node's `own` attempt says more about the hash.
