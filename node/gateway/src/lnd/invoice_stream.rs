@@ -67,8 +67,9 @@ impl Stream<'_> {
         };
         let mut pages = Pages::new(Start::AfterSequence(after.max(last_imported)));
         while let Some(payments) = pages.next(self.call).await? {
+            let short_ids = self.call.short_ids(&payments).await;
             for payment in payments {
-                self.answers.send(&with_channels(self.call, &payment).await).await;
+                self.answers.send(&invoice(&payment, &short_ids)).await;
                 self.added = payment.sequence;
             }
         }
@@ -80,13 +81,14 @@ impl Stream<'_> {
         self.imported = after;
         let mut pages = Pages::new(Start::AfterSettleSequence(after.max(ends.last_settle_index)));
         while let Some(payments) = pages.next(self.call).await? {
+            let short_ids = self.call.short_ids(&payments).await;
             for payment in payments {
                 let follows_a_gap = payment.settle_sequence > self.settled.max(after).saturating_add(1);
                 if follows_a_gap && ends.last_index > 0 {
                     self.send_imported(payment.settle_sequence).await?;
                 }
                 if self.events.replays(&payment) {
-                    self.answers.send(&with_channels(self.call, &payment).await).await;
+                    self.answers.send(&invoice(&payment, &short_ids)).await;
                 }
                 self.settled = self.settled.max(payment.settle_sequence);
             }
