@@ -26,7 +26,7 @@ impl Scene {
         let (mut entries, mut page_token) = (Vec::new(), String::new());
         loop {
             // Small pages, so that every test turns some.
-            let request = v1::ListLedgerEntriesRequest { page_size: 20, page_token };
+            let request = v1::ListLedgerEntriesRequest { page_size: 20, page_token, ..Default::default() };
             let ask = async |mut client: Client| client.list_ledger_entries(request.clone()).await;
             let page = self.explain(self.operator().ask("the ledger", PROMPT, ask).await)?;
             entries.extend(page.entries);

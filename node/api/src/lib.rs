@@ -11,6 +11,7 @@ mod door;
 mod events;
 mod figures;
 mod health;
+mod ledger;
 mod limits;
 mod metrics;
 mod operators;
@@ -26,7 +27,9 @@ mod testing;
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use holdfast_model::LedgerCursor;
 use holdfast_proto::{error::Error, node::v1};
+use prost_types::Timestamp;
 
 pub use events::{EventPage, EventSource, LOOK};
 pub use health::serve_health;
@@ -88,8 +91,17 @@ pub trait Backend: Send + Sync + 'static {
     /// As [`Backend::payments`].
     async fn forwards(&self, rows: Rows, request: v1::ListForwardsRequest) -> Result<v1::ListForwardsResponse, Error>;
 
-    /// As [`Backend::payments`].
+    /// The entries of the ledger, newest first.
     async fn ledger_entries(&self, rows: Rows) -> Result<Vec<v1::LedgerEntry>, Error>;
+
+    /// At most `limit` entries after the cursor, oldest first. Fails if the ledger lacks the cursor's own entry.
+    async fn ledger_entries_after(&self, after: LedgerCursor, limit: u32) -> Result<Vec<v1::LedgerEntry>, Error>;
+
+    /// The cursor before the first entry of this time or later.
+    async fn ledger_cursor_at(&self, since: Timestamp) -> Result<LedgerCursor, Error>;
+
+    /// The cursor after the newest entry, and the node's money in millisatoshi at that place.
+    async fn ledger_end(&self) -> Result<(LedgerCursor, i64), Error>;
 
     /// From the database.
     async fn revoked_tokens(

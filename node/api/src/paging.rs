@@ -71,7 +71,7 @@ paged! {
     "ListInvoices" ListInvoicesRequest { page_size page_token since until }
     "ListPayments" ListPaymentsRequest { page_size page_token since until }
     "ListOffers" ListOffersRequest { page_size page_token }
-    "ListLedgerEntries" ListLedgerEntriesRequest { page_size page_token }
+    "ListLedgerEntries" ListLedgerEntriesRequest { page_size page_token since include_balance }
     "ListForwards" ListForwardsRequest { page_size page_token since until include_totals }
     "DescribeGraph" DescribeGraphRequest { page_size page_token }
 }

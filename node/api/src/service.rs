@@ -32,7 +32,7 @@ use crate::{
     Backend, Metrics, NodeOps,
     door::Door,
     events::{self, Places},
-    limits,
+    ledger, limits,
     ops::CALLER,
     paging::{Query, Rows, first_page, lazy_page, log_page, page, wanted},
     serving,
@@ -255,12 +255,7 @@ handlers! {
     get_leader GetLeaderRequest -> GetLeaderResponse |s, _| s.backend.leader().await;
     diagnose DiagnoseRequest -> DiagnoseResponse |s, _| Ok(s.backend.diagnose().await);
 
-    list_ledger_entries ListLedgerEntriesRequest -> ListLedgerEntriesResponse |s, mut q| {
-        let query = Query::of(&mut q)?;
-        let rows = Rows::of(q.page_size, &q.page_token)?;
-        let (entries, next) = rows.page(s.backend.ledger_entries(rows).await?);
-        Ok(v1::ListLedgerEntriesResponse { entries, next_page_token: query.token(&next) })
-    };
+    list_ledger_entries ListLedgerEntriesRequest -> ListLedgerEntriesResponse |s, q| ledger::list(&*s.backend, q).await;
     list_addresses ListAddressesRequest -> ListAddressesResponse |s, mut q| {
         let query = Query::of(&mut q)?;
         let page = wanted::<v1::WalletAddress>(q.page_size, &q.page_token)?;

@@ -179,6 +179,18 @@ impl Backend for Fake {
         Ok(Vec::new())
     }
 
+    async fn ledger_entries_after(&self, _: LedgerCursor, _: u32) -> Result<Vec<v1::LedgerEntry>, Error> {
+        Ok(Vec::new())
+    }
+
+    async fn ledger_cursor_at(&self, _: Timestamp) -> Result<LedgerCursor, Error> {
+        Ok(LedgerCursor::BEGINNING)
+    }
+
+    async fn ledger_end(&self) -> Result<(LedgerCursor, i64), Error> {
+        Ok((LedgerCursor::BEGINNING, 0))
+    }
+
     async fn offer(&self, _: v1::GetOfferRequest) -> Result<v1::Offer, Error> {
         Ok(v1::Offer::default())
     }

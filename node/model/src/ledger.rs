@@ -1,6 +1,6 @@
 //! The ledger's entries and accounts.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, str::FromStr};
 
 pub use holdfast_proto::node::v1::LedgerEntryKind as EntryKind;
 
@@ -76,6 +76,54 @@ pub struct LedgerRow {
     pub sequence: u64,
     pub at_ms: u64,
     pub entry: LedgerEntry,
+}
+
+impl LedgerRow {
+    pub fn cursor(&self) -> LedgerCursor {
+        LedgerCursor { sequence: self.sequence, at_ms: self.at_ms }
+    }
+}
+
+/// The place after an entry. It includes the entry's time, because a restored database can give the same sequence number
+/// to another entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LedgerCursor {
+    pub sequence: u64,
+    pub at_ms: u64,
+}
+
+impl LedgerCursor {
+    /// The place before the first entry.
+    pub const BEGINNING: Self = Self { sequence: 0, at_ms: 0 };
+}
+
+impl fmt::Display for LedgerCursor {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if *self == Self::BEGINNING { f.write_str("0") } else { write!(f, "{}-{}", self.sequence, self.at_ms) }
+    }
+}
+
+impl FromStr for LedgerCursor {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        const WHY: &str = "must be the cursor of an earlier answer, or 0 for the beginning of the ledger";
+        if text == "0" {
+            return Ok(Self::BEGINNING);
+        }
+        let number = |text: &str| text.parse::<i64>().ok().and_then(|it| u64::try_from(it).ok()).ok_or(WHY);
+        let (sequence, at_ms) = text.split_once('-').ok_or(WHY)?;
+        Ok(Self { sequence: number(sequence)?, at_ms: number(at_ms)? })
+    }
+}
+
+/// What the ledger has after a cursor.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LedgerTail {
+    /// The next entries, oldest first.
+    Entries(Vec<LedgerRow>),
+    /// The ledger lacks the cursor's own entry. Of the entries before it, those through `kept` are still there.
+    Lost { kept: LedgerCursor },
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -12,7 +12,7 @@ use holdfast_lightning::{
     ledger::entry_message,
     peers::storage,
 };
-use holdfast_model::{Direction, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
+use holdfast_model::{Direction, LedgerCursor, LedgerTail, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus};
 use holdfast_payments::{
     decode::decode,
     expiry::Expired,
@@ -376,6 +376,29 @@ impl Backend for Replica {
 
     async fn ledger_entries(&self, rows: Rows) -> Result<Vec<v1::LedgerEntry>, Error> {
         Ok(self.reader.ledger(rows.limit, rows.before).await?.into_iter().map(entry_message).collect())
+    }
+
+    async fn ledger_entries_after(&self, after: LedgerCursor, limit: u32) -> Result<Vec<v1::LedgerEntry>, Error> {
+        match self.reader.ledger_after(after, limit).await? {
+            LedgerTail::Entries(rows) => Ok(rows.into_iter().map(entry_message).collect()),
+            LedgerTail::Lost { kept } => {
+                let why = format!(
+                    "the ledger lacks the entry of the cursor {after}, so the database was restored, or the cursor is \
+                     from another node: after a restore, discard the entries with a sequence above {}, and continue \
+                     after {kept}",
+                    kept.sequence
+                );
+                Err(Error::misuse("after", why))
+            }
+        }
+    }
+
+    async fn ledger_cursor_at(&self, since: prost_types::Timestamp) -> Result<LedgerCursor, Error> {
+        Ok(self.reader.ledger_cursor_at(time("since", Some(since))?.unwrap_or(0)).await?)
+    }
+
+    async fn ledger_end(&self) -> Result<(LedgerCursor, i64), Error> {
+        Ok(self.reader.ledger_end().await?)
     }
 
     async fn channel_backup(&self) -> Result<v1::ChannelBackup, Error> {

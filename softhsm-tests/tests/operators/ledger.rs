@@ -1,8 +1,14 @@
-//! The ledger shows a difference of one millisatoshi, and begins with an opening balance on a node that had none.
+//! The ledger shows a difference of one millisatoshi, and begins with an opening balance on a node that had none. A job
+//! can follow it, and a month's export adds up.
 
 use holdfast_local::web;
 use holdfast_proto::node::v1::LedgerEntryKind as Kind;
-use holdfast_softhsm_tests::{Scene, onchain::outpoint};
+use holdfast_softhsm_tests::{
+    Scene,
+    onchain::outpoint,
+    rest::{Rest, number, text},
+};
+use serde_json::{Value, json};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_ledger_notices_one_millisatoshi_and_opens_on_an_old_node() {
@@ -71,6 +77,59 @@ async fn the_ledger_notices_one_millisatoshi_and_opens_on_an_old_node() {
     assert!(web::metric(&metrics, "holdfast_ledger_unexplained_close_msat") >= Some(5e6));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_gets_each_entry_once_and_a_month_adds_up_to_its_closing_balance() {
+    let scene = Scene::empty().await.unwrap();
+    scene.ledger_is_equal().await.unwrap();
+    let rest = Rest::with_role(&scene.start_gateway("gateway", "").await.unwrap(), "read", &[]).unwrap();
+    // Entry n moves n msat, n hours after the year began. But every third one is dated five hours back.
+    let hour = |n: i64| if n % 3 == 0 { n - 5 } else { n };
+    let change = |n: i64| [n, n, -n, 0][n as usize % 4];
+    let entries = "INSERT INTO holdfast.ledger (at, kind, from_account, to_account, amount_msat, reference, reversal)
+        SELECT timestamptz '2020-01-01 00:00Z' + make_interval(hours => CASE n % 3 WHEN 0 THEN n - 5 ELSE n END),
+               'correction', CASE WHEN n % 4 < 2 THEN 'outside' ELSE 'wallet' END,
+               CASE n % 4 WHEN 2 THEN 'outside' WHEN 3 THEN 'channel:x' ELSE 'wallet' END, n, '', false
+        FROM generate_series(1, 2500) AS n";
+    scene.postgres().administer(entries).await.unwrap();
+
+    let (february, march) = (31 * 24, 60 * 24);
+    let balance = |before: i64| (1..=2500).filter(|n| hour(*n) < before).map(change).sum::<i64>();
+    let month = ["ledger", "export", "--since", "2020-02-01", "--until", "2020-03-01", "--balances"];
+    let file = String::from_utf8(scene.holdfast(&month).output().unwrap().stdout).unwrap();
+    let lines: Vec<_> = file.lines().collect();
+    let [header, rows @ .., opening, closing] = &lines[..] else { panic!("{file}") };
+    assert!(header.ends_with(",reversal,balance_msat"), "{header}");
+    assert_eq!(*opening, format!(",2020-02-01T00:00:00Z,opening-balance,,,,,,,,{}", balance(february)));
+    assert_eq!(*closing, format!(",2020-03-01T00:00:00Z,closing-balance,,,,,,,,{}", balance(march)));
+    let changes: i64 = rows.iter().map(|row| row.split(',').nth(6).unwrap().parse::<i64>().unwrap()).sum();
+    assert_eq!(balance(february) + changes, balance(march));
+
+    // The job turns pages with its cursor alone. It begins with February's first entry, and then skips none.
+    let amounts =
+        |page: &Value| Vec::from_iter(page["entries"].as_array().unwrap().iter().map(|it| number(&it["amount_msat"])));
+    let mut page = rest.get("/holdfast/v1/ledger?since=2020-02-01T00:00:00Z&page_size=700").await.unwrap();
+    let mut seen = Vec::new();
+    while !amounts(&page).is_empty() {
+        seen.extend(amounts(&page));
+        page = scene.ok(&["ledger", "list", "--limit", "700", "--after", text(&page["cursor"])]);
+    }
+    assert_eq!(seen, Vec::from_iter((1..=2500).skip_while(|n| hour(*n) < february)));
+    scene.postgres().administer("SELECT holdfast.book('correction', 'outside', 'wallet', 7, '')").await.unwrap();
+    let page = rest.get(&format!("/holdfast/v1/ledger?after={}", text(&page["cursor"]))).await.unwrap();
+    assert_eq!((amounts(&page), &page["next_page_token"]), (vec![7], &json!("")));
+
+    let first = scene.ok(&["ledger", "list", "--limit", "2", "--after", "0"]);
+    let token = text(&first["next_page_token"]);
+    assert_eq!(amounts(&scene.ok(&["ledger", "list", "--limit", "2", "--after", "0", "--page-token", token])), [3, 4]);
+    assert!(scene.ok(&["ledger", "list"]).get("cursor").is_none());
+    let lost = scene.fails(&["ledger", "list", "--after", "9000000000000000-4000000000000"]);
+    assert!(lost.contains(&format!("continue after {}", text(&page["cursor"]))), "{lost}");
+    for query in ["after=", "after=17", "after=0&since=2020-02-01T00:00:00Z", "after=0&include_balance=true"] {
+        let (status, answer) = rest.call(&format!("GET /holdfast/v1/ledger?{query}"), Value::Null).await.unwrap();
+        assert_eq!(status, 400, "{query}: {answer}");
+    }
+}
+
 async fn exports_a_period_with_labels(scene: &Scene) {
     let export = |more: &[&str]| {
         let output = scene.holdfast(&["ledger", "export"]).args(more).output().unwrap();
@@ -94,5 +153,9 @@ async fn exports_a_period_with_labels(scene: &Scene) {
     let labelled = [format!("{},Émile", all[0]), format!("{},\"'=order, 17\"", all[1])];
     assert_eq!(export(&["--since", paid, "--labels"]), labelled);
     assert_eq!(export(&["--until", paid]), earlier);
+    let money_msat: i64 = scene.ledger_is_equal().await.unwrap().accounts.iter().filter_map(|it| it.held_msat).sum();
+    let opening = format!(",{paid},opening-balance,,,,,,,,{},", money_msat - 7_005_000);
+    let closing = format!(",,closing-balance,,,,,,,,{money_msat},");
+    assert_eq!(export(&["--since", paid, "--balances", "--labels"])[2..], [opening, closing]);
     assert!(scene.fails(&["ledger", "export", "--since", paid, "--until", paid]).contains("must be later"));
 }

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::node::{unix_ms, v1};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use self::labels::Labels;
 use crate::{
@@ -21,14 +21,23 @@ use crate::{
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
     /// List the movements of money, newest first
-    List {
-        #[command(flatten)]
-        page: Page,
-    },
+    List(List),
     /// Print the entries as CSV, newest first. Over all time, the column change_msat adds up to the node's money
     Export(Export),
     /// Compare the ledger with the money in the wallet and the channels. Exits with 70 if they differ
     Check,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct List {
+    #[command(flatten)]
+    page: Page,
+    /// List oldest first, from the cursor of an earlier answer, or from 0, the beginning
+    #[arg(long, value_name = "CURSOR", conflicts_with = "since")]
+    after: Option<String>,
+    /// List oldest first, from a day in UTC (2026-01-01), a time, or how long ago (30d)
+    #[arg(long, value_name = "WHEN")]
+    since: Option<When>,
 }
 
 #[derive(Debug, clap::Args)]
@@ -42,6 +51,9 @@ pub struct Export {
     /// Add a last column with your label of the payment, output, address or transaction
     #[arg(long)]
     labels: bool,
+    /// End with the rows opening-balance and closing-balance, which have the node's money in a column balance_msat
+    #[arg(long)]
+    balances: bool,
 }
 
 /// Entries are in the order of their times, unless the database's clock was set back. This allows for a day.
@@ -50,14 +62,7 @@ const DISORDER_MS: u64 = 86_400_000;
 impl Command {
     pub async fn run(self, cluster: &Cluster) -> Result<Output, Failure> {
         match self {
-            Self::List { page: Page { limit, page_token } } => {
-                let request = v1::ListLedgerEntriesRequest { page_size: limit, page_token };
-                let list = cluster.on_any(async |mut c| c.list_ledger_entries(request.clone()).await).await?;
-                let columns =
-                    ["sequence", "create_time", "kind", "change_msat", "amount_msat", "reversal", "reference"];
-                let (json, text) = page("entries", shown::all(&list.entries), &columns, &list.next_page_token);
-                Ok(Output::ok(json, text))
-            }
+            Self::List(options) => list(cluster, options).await,
             Self::Export(options) => export(cluster, &options, io::stdout()).await.map(|()| Output::printed()),
             Self::Check => {
                 let request = v1::CheckLedgerRequest {};
@@ -65,6 +70,29 @@ impl Command {
             }
         }
     }
+}
+
+async fn list(
+    cluster: &Cluster,
+    List { page: Page { limit, page_token }, after, since }: List,
+) -> Result<Output, Failure> {
+    let is_forward = after.is_some() || since.is_some();
+    let since = since.map(|when| when.0);
+    let request = v1::ListLedgerEntriesRequest { page_size: limit, page_token, after, since, ..Default::default() };
+    let list = cluster.on_any(async |mut c| c.list_ledger_entries(request.clone()).await).await?;
+    let columns = ["sequence", "create_time", "kind", "change_msat", "amount_msat", "reversal", "reference"];
+    let (mut json, mut text) = page("entries", shown::all(&list.entries), &columns, &list.next_page_token);
+    if is_forward {
+        let cursor = list.cursor.ok_or_else(|| too_old("read the ledger forward"))?;
+        text += &format!("\nto continue at any time: --after {cursor}\n");
+        json["cursor"] = cursor.into();
+    }
+    Ok(Output::ok(json, text))
+}
+
+/// A replica ignores the fields of a request that it does not know.
+fn too_old(task: &str) -> Failure {
+    Failure::new(Exit::Unavailable, format!("the replica is too old to {task}: upgrade it"))
 }
 
 /// Entries never change, and newer ones come before the first page. So the file is the ledger of one moment.
@@ -92,22 +120,56 @@ async fn export(cluster: &Cluster, options: &Export, out: impl Write) -> Result<
     let time = |entry: &v1::LedgerEntry| entry.create_time.as_ref().map_or(0, unix_ms);
     let labels = if options.labels { Some(Labels::fetch(cluster).await?) } else { None };
     let failed = |error: csv::Error| Failure::new(Exit::Io, format!("the export is incomplete: {error}"));
-    let mut file = csv::Writer::from_writer(out);
-    file.write_record(COLUMNS.into_iter().chain(options.labels.then_some("label"))).map_err(failed)?;
-    let mut request = v1::ListLedgerEntriesRequest { page_size: 1000, page_token: String::new() };
-    loop {
+    let fetch = async |request: &v1::ListLedgerEntriesRequest| {
         let call = async |mut c: Client| c.list_ledger_entries(request.clone()).await;
-        let list = cluster.on_leader(Call::Quick(None), call).await?;
-        for entry in list.entries.iter().filter(|entry| period.contains(&time(entry))) {
-            let (fields, label) = (shown::json(entry), labels.as_ref().map(|all| Value::from(all.of(entry).cloned())));
-            file.write_record(COLUMNS.iter().map(|column| &fields[column]).chain(&label).map(cell)).map_err(failed)?;
+        cluster.on_leader(Call::Quick(None), call).await
+    };
+    let added = [options.balances.then_some("balance_msat"), options.labels.then_some("label")];
+    let columns: Vec<_> = COLUMNS.into_iter().chain(added.into_iter().flatten()).collect();
+    let row = |fields: &Value| columns.iter().map(|column| cell(&fields[column])).collect::<Vec<_>>();
+    let mut file = csv::Writer::from_writer(out);
+    file.write_record(&columns).map_err(failed)?;
+
+    let mut request =
+        v1::ListLedgerEntriesRequest { page_size: 1000, include_balance: options.balances, ..Default::default() };
+    let mut list = fetch(&request).await?;
+    let end = list.cursor.take();
+    if options.balances && end.is_none() {
+        return Err(too_old("show balances"));
+    }
+    // Both begin as today's balance. Going back in time, we take out each entry that is later than they are.
+    let mut opening_msat = list.balance_msat.unwrap_or(0);
+    let mut closing_msat = opening_msat;
+    loop {
+        for entry in list.entries.iter().filter(|entry| time(entry) >= period.start) {
+            opening_msat = opening_msat.saturating_sub(entry.change_msat);
+            if !period.contains(&time(entry)) {
+                closing_msat = closing_msat.saturating_sub(entry.change_msat);
+                continue;
+            }
+            let mut fields = shown::json(entry);
+            fields["label"] = labels.as_ref().and_then(|all| all.of(entry).cloned()).into();
+            file.write_record(row(&fields)).map_err(failed)?;
         }
         let is_past = list.entries.iter().all(|entry| time(entry) < period.start.saturating_sub(DISORDER_MS));
         if list.next_page_token.is_empty() || is_past {
-            return file.flush().map_err(|error| failed(error.into()));
+            break;
         }
         request.page_token = list.next_page_token;
+        list = fetch(&request).await?;
     }
+    if options.balances {
+        // This fails if the database has meanwhile lost entries that the balance includes.
+        fetch(&v1::ListLedgerEntriesRequest { page_size: 1, after: end, ..Default::default() }).await?;
+        for (kind, when, msat) in
+            [("opening-balance", options.since, opening_msat), ("closing-balance", options.until, closing_msat)]
+        {
+            let time = when.map(|when| shown::json(&when.0));
+            let fields = json!({ "kind": kind, "create_time": time, "balance_msat": msat });
+            file.write_record(row(&fields)).map_err(failed)?;
+        }
+    }
+    file.flush().map_err(|error| failed(error.into()))
 }
 
 /// A spreadsheet runs a text that begins like a formula, and a label or the reference of a correction can be any text.
@@ -139,8 +201,6 @@ fn show(check: &v1::CheckLedgerResponse) -> Output {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
-
     use super::*;
 
     #[test]

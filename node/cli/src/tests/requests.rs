@@ -162,6 +162,15 @@ async fn every_command_makes_its_call() {
     }
 }
 
+/// A replica that does not know the field answers with the newest entries, which a job would book again.
+#[tokio::test]
+async fn the_ledger_is_not_read_forward_from_an_answer_without_a_cursor() {
+    let trust = Trust::new();
+    let (endpoint, _stop) = trust.start(Fake::leading()).await;
+    let failure = operate(&trust, &[&endpoint], &["ledger", "list", "--after", "0"]).await.unwrap_err();
+    assert!(failure.exit == Exit::Unavailable && failure.message.contains("too old"), "{failure}");
+}
+
 /// `--json` never asks, even on a terminal.
 #[tokio::test]
 async fn a_force_close_needs_confirmation() {

@@ -1,18 +1,50 @@
 //! Queries for the ledger.
+//!
+//! Whoever adds an entry holds the lock of a batch, so entries are committed in the order of their sequence numbers. A
+//! reader that sees an entry therefore sees all entries before it. Their times can be out of order.
 
-use holdfast_model::{Account, EntryKind, LedgerBalances, LedgerEntry, LedgerRow, ReadError, to_bigint};
+use holdfast_model::{Account, EntryKind, LedgerBalances, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail, ReadError};
 use holdfast_postgres::Failure;
-use holdfast_proto::node::Word;
+use holdfast_proto::node::{Word, signed};
 use tokio_postgres::Row;
 
 use super::from_bigint;
-use super::read::PgReader;
+use super::read::{PgReader, period};
 
 impl PgReader {
     /// Up to `limit` entries that precede the one with sequence `before`, newest first.
     pub async fn ledger(&self, limit: u32, before: Option<u64>) -> Result<Vec<LedgerRow>, ReadError> {
-        let before = before.and_then(|before| to_bigint("before", before).ok()).unwrap_or(i64::MAX);
-        self.list(ENTRIES, &[&before, &i64::from(limit)], entry).await
+        let sql = format!("{ENTRIES} WHERE sequence < $1 ORDER BY sequence DESC LIMIT $2");
+        self.list(&sql, &[&before.map_or(i64::MAX, signed), &i64::from(limit)], entry).await
+    }
+
+    /// Up to `limit` entries that follow the cursor.
+    pub async fn ledger_after(&self, after: LedgerCursor, limit: u32) -> Result<LedgerTail, ReadError> {
+        // The same statement reads the cursor's own entry, so both come from the same copy of the database.
+        let has_own = after != LedgerCursor::BEGINNING;
+        let sql = format!("{ENTRIES} WHERE sequence >= $1 ORDER BY sequence LIMIT $2");
+        let count = i64::from(limit) + i64::from(has_own);
+        let mut rows = self.list(&sql, &[&signed(after.sequence), &count], entry).await?;
+        if !has_own || rows.first().map(LedgerRow::cursor) == Some(after) {
+            return Ok(LedgerTail::Entries(rows.split_off(has_own.into())));
+        }
+        let decode = |row: &Row| Ok((cursor(row)?, row.try_get::<_, bool>(2)?));
+        match self.list(KEPT, &[&signed(after.sequence), &signed(after.at_ms)], decode).await?.pop() {
+            Some((kept, false)) if kept != after => Ok(LedgerTail::Lost { kept }),
+            _ => Err(ReadError::Unavailable("a standby has answered, and lacks the cursor's entry so far".into())),
+        }
+    }
+
+    /// The cursor before the first entry of this time or later, or else the one after the newest entry.
+    pub async fn ledger_cursor_at(&self, since_ms: u64) -> Result<LedgerCursor, ReadError> {
+        let (since, _) = period(Some(since_ms), None);
+        Ok(self.list(CURSOR_AT, &[&since], cursor).await?.pop().unwrap_or(LedgerCursor::BEGINNING))
+    }
+
+    /// The cursor after the newest entry, and the node's money in millisatoshi at that place.
+    pub async fn ledger_end(&self) -> Result<(LedgerCursor, i64), ReadError> {
+        let end = self.list(END, &[], |row| Ok((cursor(row)?, row.try_get(2)?))).await?.pop();
+        Ok(end.unwrap_or((LedgerCursor::BEGINNING, 0)))
     }
 
     pub async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
@@ -39,12 +71,49 @@ impl PgReader {
 
 const ENTRIES: &str = "SELECT sequence, (extract(epoch FROM at) * 1000)::bigint, kind, from_account, to_account,
         amount_msat, reference, block_height, reversal
-    FROM holdfast.ledger WHERE sequence < $1 ORDER BY sequence DESC LIMIT $2";
+    FROM holdfast.ledger";
+
+/// Entries that were booked after a restore can have lower numbers than the lost one, but they have later times.
+const KEPT: &str = "SELECT COALESCE(sequence, 0), COALESCE(at_ms, 0), pg_is_in_recovery()
+    FROM (SELECT) AS always LEFT JOIN (
+        SELECT sequence, at_ms FROM holdfast.ledger, LATERAL (SELECT (extract(epoch FROM at) * 1000)::bigint AS at_ms) t
+        WHERE sequence <= $1 AND CASE WHEN sequence = $1 THEN at_ms = $2 ELSE at_ms <= $2 END
+        ORDER BY sequence DESC LIMIT 1
+    ) AS kept ON true";
+
+/// An index on the time would cost every payment a write. So this bisects the primary key for an entry that is over a day
+/// too old, and reads on from there. Times may thus be out of order by a day, as when the database's clock is set back.
+///
+/// The subquery hides the time from the planner, which would read the whole table if it expected few matches.
+const CURSOR_AT: &str = "WITH RECURSIVE search (low, high) AS (
+        SELECT 0::bigint, max(sequence) FROM holdfast.ledger
+        UNION ALL
+        SELECT CASE WHEN is_old THEN middle ELSE low END, CASE WHEN is_old THEN high ELSE middle - 1 END
+        FROM search, LATERAL (SELECT high - (high - low) / 2 AS middle) m, LATERAL (
+            SELECT at < to_timestamp($1) - interval '24 hours' AS is_old FROM holdfast.ledger
+            WHERE sequence >= middle ORDER BY sequence LIMIT 1
+        ) AS probe
+        WHERE low < high
+    )
+    SELECT sequence, (extract(epoch FROM at) * 1000)::bigint FROM holdfast.ledger
+    WHERE sequence <= COALESCE(
+        (SELECT sequence - 1 FROM holdfast.ledger
+         WHERE sequence > (SELECT max(low) FROM search) AND at >= (SELECT to_timestamp($1)) ORDER BY sequence LIMIT 1),
+        (SELECT max(high) FROM search))
+    ORDER BY sequence DESC LIMIT 1";
+
+const END: &str = "SELECT sequence, (extract(epoch FROM at) * 1000)::bigint,
+        (SELECT greatest(-3e18, least(3e18, COALESCE(sum(msat), 0)))::bigint FROM holdfast.ledger_balances)
+    FROM holdfast.ledger ORDER BY sequence DESC LIMIT 1";
 
 /// The bounds exceed all bitcoin, and leave room to compute differences.
 const BALANCES: &str =
     "SELECT account, greatest(-3e18, least(3e18, msat))::bigint FROM holdfast.ledger_balances WHERE msat <> 0
     UNION ALL SELECT NULL, count(*) FROM holdfast.paid_twice";
+
+fn cursor(row: &Row) -> Result<LedgerCursor, Failure> {
+    Ok(LedgerCursor { sequence: from_bigint(row.try_get(0)?), at_ms: from_bigint(row.try_get(1)?) })
+}
 
 fn entry(row: &Row) -> Result<LedgerRow, Failure> {
     let entry = LedgerEntry {

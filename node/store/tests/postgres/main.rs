@@ -13,6 +13,7 @@ mod known;
 mod last_record;
 mod leader;
 mod ledger;
+mod ledger_cursors;
 mod lists;
 mod logins;
 mod measure;

@@ -1,6 +1,6 @@
 //! Runs every query whose parameters or rows come from outside.
 
-use holdfast_model::{ExpiredInvoices, ForwardFilter, Page, PaymentFilter, PaymentOrder, ReadError};
+use holdfast_model::{ExpiredInvoices, ForwardFilter, LedgerCursor, Page, PaymentFilter, PaymentOrder, ReadError};
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 use holdfast_store::postgres::PgReader;
 use tokio_postgres::Client;
@@ -53,6 +53,8 @@ pub async fn ask(reader: &PgReader, values: &mut Values) -> Result<(), ReadError
     reader.known_channels(&[(id, [2; 33])]).await?;
     reader.receipts(&[id]).await?;
     reader.ledger(limit, before).await?;
+    reader.ledger_after(LedgerCursor { sequence: cursor, at_ms: values.number(u64::MAX) }, limit).await?;
+    reader.ledger_cursor_at(values.number(YEAR_9999_MS)).await?;
     reader.events(cursor, limit).await.map(drop)
 }
 
@@ -69,6 +71,7 @@ pub async fn list(reader: &PgReader) -> Result<(), ReadError> {
     reader.records("withdrawals").await?;
     reader.ledger(u32::MAX, None).await?;
     reader.ledger_balances().await?;
+    reader.ledger_end().await?;
     reader.events(0, u32::MAX).await.map(drop)
 }
 
