@@ -1,5 +1,7 @@
 //! Lists the network graph for operators, in pages.
 
+use std::collections::BTreeSet;
+
 use bitcoin::secp256k1::PublicKey;
 use holdfast_proto::{
     error::Error,
@@ -43,6 +45,9 @@ pub fn describe(
     }
     if !request.short_channel_id.is_empty() {
         return one_channel(graph, &request.short_channel_id);
+    }
+    if !request.node_ids.is_empty() {
+        return some_nodes(graph, &request.node_ids);
     }
     let after = Cursor::parse(&request.page_token)?;
     let room = match usize::try_from(request.page_size) {
@@ -108,6 +113,20 @@ fn one_channel(graph: &ReadOnlyNetworkGraph<'_>, id: &str) -> Result<v1::Describ
     let info = graph.channel(scid).ok_or_else(|| Error::NotFound(format!("the graph has no channel {id}")))?;
     Ok(v1::DescribeGraphResponse {
         channels: vec![channel(scid, info)],
+        node_count: count(graph.nodes().len()),
+        channel_count: count(graph.channels().len()),
+        ..Default::default()
+    })
+}
+
+fn some_nodes(graph: &ReadOnlyNetworkGraph<'_>, ids: &[String]) -> Result<v1::DescribeGraphResponse, Error> {
+    if ids.len() > LARGEST_PAGE {
+        return Err(Error::misuse("node_ids", format!("must be at most {LARGEST_PAGE} entries, is {}", ids.len())));
+    }
+    let ids = ids.iter().map(|id| Ok(NodeId::from_pubkey(&parse::node_id(id)?)));
+    let ids = ids.collect::<Result<BTreeSet<_>, Error>>()?;
+    Ok(v1::DescribeGraphResponse {
+        nodes: ids.iter().filter_map(|id| Some(node(id, graph.node(id)?))).collect(),
         node_count: count(graph.nodes().len()),
         channel_count: count(graph.channels().len()),
         ..Default::default()
@@ -226,7 +245,7 @@ impl std::fmt::Display for Cursor {
 
 #[cfg(test)]
 mod tests {
-    use std::{collections::BTreeSet, sync::Arc};
+    use std::sync::Arc;
 
     use bitcoin::{
         Network,
@@ -305,6 +324,19 @@ mod tests {
             &graph.read_only(),
             &v1::DescribeGraphRequest { node_id, page_size, page_token: page_token.into(), ..Default::default() },
         )
+    }
+
+    #[test]
+    fn one_request_finds_several_nodes_and_skips_unknown_ones() {
+        let graph = ring(9);
+        let ids = |numbers: &[u8]| Vec::from_iter(numbers.iter().map(|number| key(*number).to_string()));
+        let among =
+            |node_ids| describe(&graph.read_only(), &v1::DescribeGraphRequest { node_ids, ..Default::default() });
+        let mut known = ids(&[2, 7]);
+        known.sort();
+        let one_by_one = known.into_iter().flat_map(|id| ask(&graph, id, 1, "").unwrap().nodes);
+        assert_eq!(among(ids(&[7, 10, 2, 7])).unwrap().nodes, Vec::from_iter(one_by_one));
+        assert!(among(vec!["x".into()]).is_err() && among(vec![key(1).to_string(); LARGEST_PAGE + 1]).is_err());
     }
 
     #[test]

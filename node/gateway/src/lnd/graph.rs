@@ -152,12 +152,10 @@ pub async fn aliases(call: &Call, mut node_ids: BTreeSet<String>) -> Result<Hash
     let peers: Vec<v1::Peer> = ask_all!(call, list_peers, peers, v1::ListPeersRequest::default()).await?;
     let wanted = peers.into_iter().filter(|peer| node_ids.remove(&peer.node_id));
     let mut aliases: HashMap<_, _> = wanted.map(|peer| (peer.node_id, peer.alias)).collect();
-    for node_id in node_ids {
-        let request = v1::DescribeGraphRequest { page_size: 1, node_id, ..Default::default() };
-        match ask!(call, describe_graph, request).await {
-            Err(status) if status.code() == Code::NotFound => {}
-            page => aliases.extend(page?.nodes.into_iter().map(|node| (node.node_id, node.alias))),
-        }
+    for some in Vec::from_iter(node_ids).chunks(1000) {
+        let request = v1::DescribeGraphRequest { node_ids: some.to_vec(), ..Default::default() };
+        let nodes = ask!(call, describe_graph, request).await?.nodes;
+        aliases.extend(nodes.into_iter().map(|node| (node.node_id, node.alias)));
     }
     aliases.retain(|_, alias| !alias.is_empty());
     Ok(aliases)
