@@ -248,7 +248,7 @@ chaos: system bitcoind patroni build
 
 .PHONY: month-test
 month-test: system-build
-	HOLDFAST_SAMPLE=$(or $(SAMPLE),1) $(CARGO) test $(if $(OPTIMIZED),--release,$(SAME_FEATURES)) \
+	HOLDFAST_RATE=$(or $(RATE),15) HOLDFAST_SAMPLE=$(or $(SAMPLE),1) $(CARGO) test $(if $(OPTIMIZED),--release,$(SAME_FEATURES)) \
 		--package holdfast-signer-guard --lib -- --ignored --nocapture tests::month::
 
 .PHONY: day-test

@@ -32,6 +32,8 @@ use crate::{EmbeddedStore, Guard, GuardStore};
 pub(super) const START_MS: u64 = 20_000 * DAY_MS;
 pub(super) const MSAT: u64 = 5_000_000;
 const HOUR_MS: u64 = DAY_MS / 24;
+/// The default quota is for this many payments and invoices a second. The test raises it in step with a higher rate.
+const USUAL_RATE: u32 = 15;
 
 /// A record has room for five unpaid invoices.
 #[test]
@@ -41,13 +43,21 @@ fn p9_a_month_fills_no_small_quota() {
 
 #[test]
 #[ignore = "it makes 39 million payments and invoices: run `make month-test`"]
-fn p9_a_month_at_15_a_second_fills_no_record() {
+fn p9_a_month_at_a_steady_rate_fills_no_record() {
+    let setting = |name: &str, default: u32| match std::env::var(format!("HOLDFAST_{name}")) {
+        Ok(text) => text.parse().ok().filter(|it| *it > 0).unwrap_or_else(|| panic!("{name} must be a number above 0")),
+        Err(_) => default,
+    };
+    let rate = setting("RATE", USUAL_RATE);
     // A sample makes only every nth payment. It shows that the records stop growing, but not that the full rate fits.
-    let sample: u64 = std::env::var("HOLDFAST_SAMPLE").map_or(1, |text| text.parse().expect("SAMPLE must be a number"));
-    // A smaller quota makes smaller batches. With the default, a sample would take weeks to fill the first ones.
-    let records_mb = RulesConfig::default().max_records_mb / sample.isqrt() as u32;
+    let sample = setting("SAMPLE", 1);
+    // A smaller quota makes smaller batches. With the whole one, a sample would take weeks to fill the first ones.
+    let records_mb = RulesConfig::default().max_records_mb * rate.div_ceil(USUAL_RATE) / sample.isqrt();
     // A signer archives every two minutes, so doing it every hour only makes the records fuller.
-    run_month(records_mb, 24, 15 * 3600 / sample / 3 * 3);
+    let per_hour = u64::from(rate) * 3600 / u64::from(sample) / 3 * 3;
+    assert!(per_hour > 0, "SAMPLE={sample} leaves no payments of RATE={rate}: lower it");
+    println!("{per_hour} payments and invoices an hour, with max_records_mb = {records_mb}");
+    run_month(records_mb, 24, per_hour);
 }
 
 fn run_month(records_mb: u32, steps_a_day: u64, per_step: u64) {
