@@ -11,7 +11,8 @@
 //! Each takes about 50 bytes, and an order about 200. They are authenticated like all other records.
 //!
 //! An index stays in memory, so that a new payment does not wait for the disk. That of the unpaid invoices grows to
-//! 134 MB, on top of `max_records_mb`. Beyond 200 million of them, receipts take longer.
+//! 134 MB, on top of `max_records_mb`. Beyond 200 million of them, receipts take longer. Both figures double whenever
+//! that quota doubles from its default.
 //!
 //! A penalty must not wait for Postgres. So if the guard is there, each watchtower also copies the archived HTLCs into
 //! the folder `archive-copy` in its `data_dir`, within seconds. That folder needs no backup.
@@ -47,6 +48,8 @@ use super::{
 
 /// How many batches a move of the guard writes at once.
 const COPIED_AT_ONCE: usize = 64;
+/// For more batches than this, reading their whole section is faster than finding each.
+const MOST_FOUND: usize = 4;
 
 impl Guard {
     /// Moves one batch for each section that is due, and deletes those that have ended. Returns whether more is due.

@@ -7,6 +7,7 @@ mod hostile;
 mod month;
 mod reserved;
 mod starvation;
+mod unpaid;
 
 use std::{
     sync::{

@@ -16,7 +16,7 @@ use holdfast_signer_rules::archive::{
     catalog::{self, Key, Place},
 };
 
-use super::{link_of, missing};
+use super::{MOST_FOUND, link_of, missing};
 use crate::{
     Guard,
     draft::{Draft, Fetched},
@@ -26,8 +26,6 @@ use crate::{
 
 /// So many fetched entries stay for later decisions, because each step of a payment asks for the same ones.
 const MOST_CACHED: usize = 4096;
-/// For more batches than this, reading their whole section is faster than finding each.
-const MOST_FOUND: usize = 4;
 
 impl Guard {
     /// Decides again and again, until the rules have had every archived entry that they ask for.

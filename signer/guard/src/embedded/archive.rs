@@ -55,10 +55,9 @@ impl Files {
     }
 
     fn append(&self, section: &[u8], frames: &[u8]) -> io::Result<()> {
-        let has_room = |file: &PathBuf| fs::metadata(file).is_ok_and(|metadata| metadata.len() < FILE_BYTES);
         // Named by its first content, so that a new file never takes the name of a lost one, which a backup may bring back.
         let new = || self.folder.join(format!("{}{:.16}", prefix(section), sha256::Hash::hash(frames)));
-        let path = self.files(section)?.into_iter().find(has_room).unwrap_or_else(new);
+        let path = self.files(section)?.into_iter().find(|file| has_room(file)).unwrap_or_else(new);
         let mut file = options().append(true).create(true).open(path)?;
         // A write that fails leaves a part of a frame, which readers skip.
         file.write_all(frames)?;
@@ -75,7 +74,10 @@ impl Archive for Files {
     }
 
     fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError> {
-        for path in self.files(section).map_err(|error| failed(&self.folder, error))? {
+        let mut files = self.files(section).map_err(|error| failed(&self.folder, error))?;
+        // Most searches are for a new batch, which is in the file that has room.
+        files.sort_by_cached_key(|file| !has_room(file));
+        for path in files {
             let file = fs::read(&path).map_err(|error| failed(&path, error))?;
             if frame::read(&file).try_for_each(|frame| each(frame.page)).is_break() {
                 break;
@@ -88,6 +90,10 @@ impl Archive for Files {
         let deleted = self.files(section).and_then(|files| files.iter().try_for_each(fs::remove_file));
         deleted.map_err(|error| failed(&self.folder, error))
     }
+}
+
+fn has_room(file: &Path) -> bool {
+    fs::metadata(file).is_ok_and(|metadata| metadata.len() < FILE_BYTES)
 }
 
 fn prefix(section: &[u8]) -> String {

@@ -52,6 +52,10 @@ impl Bound {
     pub fn budgets(self) -> Budgets {
         Budgets::of(self.sat, self.daily_fees_sat)
     }
+
+    pub fn records_mb(self) -> u64 {
+        self.records_mb
+    }
 }
 
 /// Counts the capacity of a new channel that nobody has ordered as frozen for the day.
