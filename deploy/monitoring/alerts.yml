@@ -604,7 +604,7 @@ groups:
           description: Until one does, only the leader defends your channels.
           runbook: docs/how-to/watchtower.md#when-the-signers-bitcoind-fails
       - alert: HoldfastRehearsalOverdue
-        # The watchtower's is daily, and the others come within minutes. A signer asks AWS only at its start.
+        # The watchtower's is daily, and the others come within minutes.
         expr: >-
           holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",rehearsal="watchtower"} > 26 * 3600
           or holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",rehearsal="custody"} > 3600
@@ -614,6 +614,15 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has not passed its {{ $labels.rehearsal }} rehearsal for {{ $value | humanizeDuration }}"
           description: This protection may fail when you need it. Run `holdfast drill --keep-leader` to see why.
+      - alert: HoldfastCustodyUnchecked
+        # If the check has never passed, its age counts from 1970. The timer first runs 20 minutes after the signer's start.
+        expr: holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",rehearsal="custody-check"} > 26 * 3600
+        for: 30m
+        labels: {severity: ticket}
+        annotations:
+          summary: "{{ $labels.instance }} has not passed the daily check of its custody in the last 26 hours"
+          description: AWS or Vault may not let this signer start again, so keep it running. `holdfast doctor` says why.
+          runbook: docs/how-to/monitor.md#the-daily-check-of-custody
       - alert: HoldfastWatchtowerActed
         # The last two lines find a transaction from before the first scrape.
         expr: >-

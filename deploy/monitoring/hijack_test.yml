@@ -143,6 +143,20 @@ tests:
           - {labels: '{alertname="HoldfastSignerBitcoindAway",instance="s"}', value: 1}
           - {labels: '{alertname="HoldfastWatchtowerStuck"}', value: 1}
 
+  - name: a daily check of custody that is overdue, has never passed, is on time, or catches up after a long stop
+    interval: 5m
+    input_series:
+      - {series: 'holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",instance="overdue",rehearsal="custody-check"}', values: '93500+300x9'}
+      - {series: 'holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",instance="never",rehearsal="custody-check"}', values: '1800000000+300x9'}
+      - {series: 'holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",instance="on-time",rehearsal="custody-check"}', values: '86400+300x9'}
+      - {series: 'holdfast_signer_rehearsal_age_seconds{job="holdfast-signer",instance="stopped",rehearsal="custody-check"}', values: '_x3 900000+300x4 0'}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="HoldfastCustodyUnchecked",alertstate="firing"})
+        eval_time: 35m
+        exp_samples:
+          - {labels: '{instance="never"}', value: 1}
+          - {labels: '{instance="overdue"}', value: 1}
+
   - name: rehearsals that no longer pass, beside those that are not due
     interval: 5m
     input_series:

@@ -7,7 +7,10 @@ stage() { # stage <package> <folder of programs> <prefix, such as ROOT/usr>
   install -D -m 644 -t "$prefix/share/doc/$name" "$repository"/LICENSE-{APACHE,MIT}
   case $name in
     holdfast-postgres) stage_folder postgres postgres; return ;;
-    holdfast-signer) stage_folder systemd/examples examples; stage_folder pkcs11 pkcs11 ;;
+    holdfast-signer)
+      stage_folder systemd/examples examples
+      stage_folder pkcs11 pkcs11
+      install -D -m 644 -t "$prefix/lib/systemd/system" "$repository"/deploy/systemd/holdfast-custody-check.{service,timer} ;;
     holdfast)
       stage_folder ../docs docs
       stage_folder monitoring monitoring

@@ -14,8 +14,9 @@ use holdfast_signer::{
 use zeroizing_alloc::ZeroAlloc;
 
 use self::commands::{
-    Exit, Failure, allow, backup, change_secret, check, choices::Choices, guard, import, init, join, journal, limits,
-    list, pause, pins, qualify, recover, rescue, reserve, restore, revoke, rewrap, run, status, verify_share,
+    Exit, Failure, allow, backup, change_secret, check, check_custody, choices::Choices, guard, import, init, join,
+    journal, limits, list, pause, pins, qualify, recover, rescue, reserve, restore, revoke, rewrap, run, status,
+    verify_share,
 };
 
 /// Overwrites all freed memory, because secrets pass through libraries that leave them there.
@@ -67,6 +68,8 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     Recover(recover::Args),
     /// Check that the keys belong to this node, and that the signer database is intact
     Check(check::Args),
+    /// Check that AWS or Vault still opens the seed, and record the result for the running signer
+    CheckCustody(check_custody::Args),
     /// Show the configured backend and the files on disk, without opening any key
     List(list::Args),
     /// Print the node id and the wallet's descriptors, with which clients check invoices and addresses
@@ -155,6 +158,7 @@ fn command(command: Command) -> Result<(), Failure> {
         Command::Restore(args) => restore::run(&args),
         Command::Recover(args) => recover::run(&args),
         Command::Check(args) => check::run(&args),
+        Command::CheckCustody(args) => check_custody::run(&args),
         Command::List(args) => list::run(&args),
         Command::Pins(args) => pins::run(&args),
         Command::Run { config, log_format } => run::run(&config, log_format),

@@ -58,6 +58,9 @@ else
 fi
 signer pins >/etc/holdfast/pins.toml
 start 9912
+systemctl enable --now holdfast-custody-check.timer
+# The signer works, so a failure here must not undo the stack's update. The doctor reports it.
+systemctl start holdfast-custody-check.service || echo "warning: the daily check of the KMS key has failed" >&2
 
 if ! await_watchtower 9912; then
   # A seed does not show that the node has run, because a failed creation leaves one behind. The first leader's term does.

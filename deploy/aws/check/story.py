@@ -213,6 +213,7 @@ def replace_the_signers(account: Account) -> None:
     account.follow("NodeId=")
     assert not reads(replacement, physical("GuardAdminPassword")) and not replacement.reaches(database, 5432)
     replacement.shell("systemctl restart holdfast-signer")
+    replacement.shell("systemctl is-active holdfast-custody-check.timer; systemctl restart holdfast-custody-check")
     assert node_id(replacement) == node
     passed("with NodeId, a signer still starts, and has lost the rights to set up a node")
 

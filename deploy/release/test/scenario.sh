@@ -35,7 +35,7 @@ packages_are_complete() {
   done
   man --where 1holdfast holdfast-signer >/dev/null
   id "${SERVICES[@]}" >/dev/null
-  systemd-analyze verify "${SERVICES[@]/%/.service}" holdfast-export.timer
+  systemd-analyze verify "${SERVICES[@]/%/.service}" holdfast-export.timer holdfast-custody-check.timer
   /usr/share/holdfast/postgres/setup.sh --help >/dev/null
   ls /usr/share/holdfast/{examples/holdfast-signer.service.d/file.conf,pkcs11/softhsm/make-token.sh,docs/how-to/monitor.md} >/dev/null
 }

@@ -5,6 +5,7 @@ pub mod backup;
 mod bitcoind;
 pub mod change_secret;
 pub mod check;
+pub mod check_custody;
 pub mod choices;
 mod confirm;
 mod connection;

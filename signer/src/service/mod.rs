@@ -8,6 +8,7 @@
 //! - [`onchain`]: tells the rules who owns a transaction's inputs and outputs;
 //! - [`server`]: the network; [`door`]: rejects unauthorised callers; [`threads`]: answers the others;
 //! - [`self_test`]: keeps proving that custody and guard work; [`rehearsal`]: paces the dry runs;
+//! - [`daily_check`]: the result of the one dry run that needs a process of its own;
 //! - [`self_restart`]: ends the process if only a new one can mend a fault;
 //! - [`alarms`]: warns operators of losses that no rule can prevent; [`growth`]: measures what fills up;
 //! - [`precautions`]: reports what a new node lacks before it takes money;
@@ -18,6 +19,7 @@ mod alarms;
 mod archiving;
 mod calls;
 mod channels;
+mod daily_check;
 mod door;
 mod follow;
 mod growth;
@@ -46,6 +48,7 @@ mod tests;
 
 pub use self::{
     archiving::keep_archiving,
+    daily_check::DailyCheck,
     precautions::follow_precautions,
     self_restart::SelfRestart,
     server::serve,

@@ -6,17 +6,25 @@ use bitcoin::hashes::{Hash, sha256};
 use holdfast_postgres::Copies;
 use holdfast_proto::signer::v1;
 
-use super::{SignerCore, growth::Growth, guard_servers::GuardServers, rehearsal::Rehearsal, self_test::CUSTODY};
+use super::{
+    DailyCheck, SignerCore, growth::Growth, guard_servers::GuardServers, rehearsal::Rehearsal, self_test::CUSTODY,
+};
 use crate::{clock, config::SignerConfig, custody::Restart, error::CustodyError, guard::GuardConfig, harden::Confined};
 
 impl SignerCore {
     pub fn with_setup(mut self, config: &SignerConfig, confined: &Confined) -> Result<Self, CustodyError> {
         let tls = [&config.tls.certificate, &config.tls.key, &config.tls.ca];
         let restart = Restart::of(&config.custody, config.network, &config.data_dir, tls)?;
-        let rehearsal = Rehearsal::new(if restart.is_complete() { "custody" } else { "aws-custody" }, CUSTODY);
+        let name = match self.custody.backend() {
+            _ if restart.is_complete() => "custody",
+            "vault" => "vault-custody",
+            _ => "aws-custody",
+        };
+        let rehearsal = Rehearsal::new(name, CUSTODY);
         // This start has just opened the seed.
         rehearsal.end(Instant::now(), Ok(true));
         self.restart = Some((restart, rehearsal));
+        self.daily_check = DailyCheck::of(&config.custody, &config.data_dir);
         self.data_dir = Some(config.data_dir.clone());
         self.growth = Growth::load(&config.data_dir).into();
         self.guard_servers = GuardServers::of(&config.guard);
@@ -42,11 +50,12 @@ impl SignerCore {
     pub(super) fn setup(&self) -> Option<v1::Setup> {
         let expires = self.credentials.as_ref()?.expires().duration_since(UNIX_EPOCH).unwrap_or_default();
         let certificate_expires_ms = expires.as_secs().saturating_mul(1000);
+        let daily_check = self.daily_check.as_ref().map(|check| check.describe(clock::now_ms()));
         Some(v1::Setup {
             clock_ms: clock::now_ms(),
             certificate_expires_ms,
             watchtower: self.metrics.watch.describe(),
-            rehearsals: self.rehearsals().map(Rehearsal::describe).collect(),
+            rehearsals: self.rehearsals().map(Rehearsal::describe).chain(daily_check).collect(),
             growth: Some(self.growth()),
             guard_servers: self.guard_servers.as_ref().map(GuardServers::seen).unwrap_or_default(),
             ..self.setup.clone()?

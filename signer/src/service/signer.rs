@@ -14,6 +14,7 @@ use lightning::ln::chan_utils::ChannelTransactionParameters;
 
 use super::{
     channels::{Channel, Channels},
+    daily_check::DailyCheck,
     growth::Growth,
     guard_servers::GuardServers,
     leader::Heard,
@@ -70,6 +71,7 @@ pub struct SignerCore {
     pub(super) growth: Mutex<Growth>,
     pub(super) guard_servers: Option<GuardServers>,
     pub(super) restart: Option<(Restart, Rehearsal)>,
+    pub(super) daily_check: Option<DailyCheck>,
     /// Set if it has a watchtower.
     pub(super) defence: OnceLock<Rehearsal>,
     pub(super) wake_watchtower: OnceLock<Weak<SyncSender<()>>>,
@@ -126,6 +128,7 @@ impl SignerCore {
             growth: Mutex::default(),
             guard_servers: None,
             restart: None,
+            daily_check: None,
             defence: OnceLock::new(),
             wake_watchtower: OnceLock::new(),
             has_watchtower: false,
@@ -189,6 +192,11 @@ impl SignerCore {
 
     pub(super) fn rehearsals(&self) -> impl Iterator<Item = &Rehearsal> {
         self.restart.iter().map(|(_, rehearsal)| rehearsal).chain(self.defence.get())
+    }
+
+    fn rehearsal_ages(&self) -> Vec<(&'static str, Duration)> {
+        let daily = self.daily_check.as_ref().map(|check| (DailyCheck::NAME, check.age(crate::clock::now_ms())));
+        self.rehearsals().map(|it| (it.name, it.age())).chain(daily).collect()
     }
 
     pub(super) fn loss(&self) -> v1::Loss {
@@ -267,7 +275,7 @@ impl SignerCore {
             deadlines: self.deadlines(),
             certificate_expires,
             disk_free_bytes: self.disk_free_bytes(),
-            rehearsal_ages: self.rehearsals().map(|it| (it.name, it.age())).collect(),
+            rehearsal_ages: self.rehearsal_ages(),
         })
     }
 

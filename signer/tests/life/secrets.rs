@@ -38,3 +38,13 @@ fn passphrase_and_pin_change_beside_a_running_signer_and_after_an_interruption()
         site.fails(&["run", "--config", &config], 69, "is empty");
     }
 }
+
+#[test]
+fn the_daily_check_spends_no_attempt_of_a_pin() {
+    let site = Site::with_tokens(&["ours"]);
+    site.token("token", "ours");
+    site.init("token");
+    // A login with this PIN would end with 77.
+    site.secret("pin", b"a wrong PIN");
+    site.fails(&["check-custody", "--config", "token.toml"], 78, "only AWS and Vault");
+}

@@ -180,7 +180,7 @@ impl Replica {
         }
         findings.extend(bitcoinds::judge(&self.bitcoind.status(), tip_age, self.config.network));
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));
-        findings.extend(attempts.iter().filter_map(|attempt| attempt.judge(now)));
+        findings.extend(attempts.iter().filter_map(Attempt::judge));
         findings.extend(leading.iter().flat_map(leader::judge));
         let mut forecasts = self.forecast(&us, leading.is_some(), trends.ok().and_then(Result::ok));
         forecasts.extend(growth::of_signers(&signers));

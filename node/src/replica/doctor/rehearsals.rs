@@ -3,18 +3,14 @@
 use std::time::{Duration, SystemTime};
 
 use holdfast_doctor::Check;
-use holdfast_proto::node::v1::{
-    ChannelBackup, Finding,
-    FindingSeverity::{Note, Risk},
-    Rehearsal,
-};
+use holdfast_proto::node::v1::{ChannelBackup, Finding, FindingSeverity::Risk, Rehearsal};
 use holdfast_signer_client::v1::GetNodeInfoResponse as Info;
 
 use super::Answer;
 
 pub(super) const STANDBY: &str = "standby";
 pub(super) const EXPORT: &str = "channel-export";
-const MONTH: Duration = Duration::from_secs(30 * 86_400);
+const DAILY_CHECK: &str = "custody-check";
 
 /// One rehearsal, and whether a finding about an outage explains its problem already.
 pub(super) struct Attempt {
@@ -53,23 +49,24 @@ impl Attempt {
                     success_time: success.map(Into::into),
                     problem: theirs.problem.clone(),
                 };
-                let is_explained = if theirs.name == "watchtower" { is_blind } else { !not_ready_reason.is_empty() };
+                let is_explained = match theirs.name.as_str() {
+                    "watchtower" => is_blind,
+                    // It runs in a process of its own, which no outage of the signer affects.
+                    DAILY_CHECK => false,
+                    _ => !not_ready_reason.is_empty(),
+                };
                 all.push(Self { rehearsal, is_explained });
             }
         }
         all
     }
 
-    pub(super) fn judge(&self, now: SystemTime) -> Option<Finding> {
-        let Rehearsal { name, subject, success_time, problem } = &self.rehearsal;
-        if problem.is_empty() {
-            let age = now.duration_since(SystemTime::try_from((*success_time)?).ok()?).ok()?;
-            let finding = format!("its {name} has not been tried for {} days", age.as_secs() / 86_400);
-            return (age > MONTH).then(|| OLD.found(subject, finding));
-        }
+    pub(super) fn judge(&self) -> Option<Finding> {
+        let Rehearsal { name, subject, problem, .. } = &self.rehearsal;
         let check = match name.as_str() {
-            _ if self.is_explained => return None,
+            _ if problem.is_empty() || self.is_explained => return None,
             "watchtower" => &WATCHTOWER,
+            DAILY_CHECK => &UNCHECKED,
             STANDBY => &CANNOT_LEAD,
             EXPORT => &INCOMPLETE,
             _ => &CUSTODY,
@@ -111,11 +108,11 @@ const INCOMPLETE: Check = Check {
     risk: "if you lose the database, you may not find this channel again",
     remedy: "run `holdfast leader handover`: each new leader writes missing entries",
 };
-const OLD: Check = Check {
-    name: "rehearsal-old",
-    severity: Note,
-    risk: "a signer asks AWS only at its start, so a withdrawn permission shows only then",
-    remedy: "run `holdfast-signer check` on its machine, and then restart it",
+const UNCHECKED: Check = Check {
+    name: "custody-check",
+    severity: Risk,
+    risk: "AWS or Vault may not let this signer start again",
+    remedy: "keep it running, remove the cause, and repeat the check: docs/how-to/monitor.md#the-daily-check-of-custody",
 };
 
 #[cfg(test)]
@@ -123,22 +120,20 @@ mod tests {
     use holdfast_proto::node::v1::ChannelBackupEntry;
     use holdfast_signer_client::v1::{self as signer, Setup, Watchtower};
 
-    use super::{
-        super::{at_ms, testing::*},
-        *,
-    };
+    use super::{super::testing::*, *};
 
     fn found(attempts: &[Attempt]) -> String {
-        checks(&attempts.iter().filter_map(|it| it.judge(at_ms(NOW_MS))).collect::<Vec<_>>())
+        checks(&attempts.iter().filter_map(Attempt::judge).collect::<Vec<_>>())
     }
 
     #[test]
-    fn a_signers_failed_or_old_rehearsal_is_a_finding_unless_an_outage_explains_it() {
+    fn a_signers_failed_rehearsal_is_a_finding_unless_an_outage_explains_it() {
         for (name, days, problem, outage, check) in [
             ("custody", 0, "", "", ""),
             ("custody", 0, "wrong passphrase", "", "custody-rehearsal"),
-            ("aws-custody", 30, "", "", ""),
-            ("aws-custody", 31, "", "", "rehearsal-old"),
+            ("aws-custody", 31, "", "", ""),
+            ("custody-check", 1, "", "", ""),
+            ("custody-check", 1, "Vault is sealed", "", "custody-check"),
             ("watchtower", 1, "no signature", "", "watchtower-rehearsal"),
             ("watchtower", 1, "no bitcoind", "no bitcoind", ""),
         ] {

@@ -1,5 +1,7 @@
 //! Tests the confined program with the AWS backends.
 
+use holdfast_proto::signer::v1::GetNodeInfoRequest;
+
 use super::{
     moto::{ACCOUNT, REGION},
     proxy::Fault,
@@ -60,6 +62,31 @@ fn a_signer_with_kms_starts_with_one_decrypt() {
     }
     unknown_errors_are_temporary(&site, &world, "Decrypt");
     start(&site, &world);
+}
+
+#[test]
+fn the_daily_check_finds_a_withdrawn_permission_and_the_signer_reports_it() {
+    let (kms, secret) = (with_kms(), with_secret("holdfast/seed"));
+    for ((site, world), call) in [(kms, "Decrypt"), (secret, "GetSecretValue")] {
+        site.init("signer");
+        let _running = start(&site, &world);
+        let check = ["check-custody", "--config", "signer.toml"];
+        let problem = || {
+            let info = site.ask("signer", async |mut signer| signer.get_node_info(GetNodeInfoRequest {}).await);
+            let rehearsals = info.unwrap().setup.unwrap().rehearsals;
+            rehearsals.into_iter().find(|it| it.name == "custody-check").unwrap().problem
+        };
+        assert!(problem().contains("never run"));
+
+        site.ok(&check);
+        assert_eq!(problem(), "");
+        assert_eq!(world.proxy.names().iter().filter(|name| *name == call).count(), 1);
+
+        world.proxy.fail_call(call, Fault::Answer { status: 400, code: "AccessDeniedException", message: "no" });
+        site.refuses(&check, 69, "is not open to the signer's role");
+        assert!(problem().contains("is not open to the signer's role"));
+        assert_eq!(site.get("signer", "test", "/readyz").unwrap().0, 200);
+    }
 }
 
 fn unknown_errors_are_temporary(site: &Site, world: &World, call: &'static str) {

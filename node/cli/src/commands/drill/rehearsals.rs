@@ -158,7 +158,8 @@ fn verdict(name: &str, problem: &str) -> Result<String, String> {
     let passed = match name {
         _ if !problem.is_empty() => return Err(problem.into()),
         "custody" => "the seed opens",
-        "aws-custody" => "its files are unchanged; only a start asks AWS",
+        "aws-custody" | "vault-custody" => "its files are unchanged",
+        "custody-check" => "its last daily check has opened the seed",
         "watchtower" => "it could close every channel",
         "standby" => "it has read the node, and could lead",
         "channel-export" => "it lists every open channel",

@@ -131,7 +131,7 @@ END
 }
 
 # A checksum of all that needs a restart. Certificates and the database's password do not, but a revocation must end open
-# connections.
+# connections. Nor does the login at Vault: the daily check tries a new one, and a wrong one then stops no signer.
 fingerprint() { # fingerprint <program>
   {
     systemctl cat "holdfast-$1"
@@ -139,6 +139,7 @@ fingerprint() { # fingerprint <program>
     sed -n '/BEGIN X509 CRL/,/END X509 CRL/p' "/etc/holdfast/$1/ca.pem"
     local file
     for file in "$1"/*; do
+      [[ $file != signer/custody-vault-* ]] || continue
       [[ -e ${file%.*}.pem || $file =~ postgres-(password|ca)$ || $file == "$PASSPHRASE" ]] || cat "/etc/holdfast/$file"
     done
   } | sha256sum

@@ -31,6 +31,8 @@ END
 #!/bin/sh
 case $* in
   restart*) echo "$*" >>/restarts; ! grep -q typo /etc/holdfast/*.toml ;;
+  *able\ --now*) echo "$*" >>/timers ;;
+  *is-enabled*) [ -e /timers ] ;;
   *is-active*) [ -e /etc/holdfast ] ;;
 esac
 END
@@ -149,6 +151,25 @@ only_moving_the_seed_changes_its_custody() {
   /next/install.sh --dry-run --move-seed &>/said
 }
 
+only_aws_and_vault_get_the_daily_check() {
+  local backend
+  for backend in aws-kms aws-secretsmanager vault; do
+    sed -i "/^.custody.$/{n; s/\".*\"/\"$backend\"/}" /next/signer.toml
+    rm -f /timers
+    renews --allow-weaker
+    grep -q 'enable --now holdfast-custody-check.timer' /timers
+  done
+  rm /restarts
+  echo new >/next/signer/custody-vault-login-secret_id
+  renews
+  [ "$(</restarts)" = 'restart holdfast-custody-check.service' ]
+  sed -i 's/^backend = "vault"/backend = "pkcs11"/' /next/signer.toml
+  : >/timers
+  renews --allow-weaker
+  [[ $(</timers) == *disable* && $(</timers) != *enable* ]]
+  rm /timers
+}
+
 a_rotation_restarts_nothing_and_is_never_undone() {
   renews
   rm /restarts
@@ -210,7 +231,7 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
 [ ! -e /all ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
   an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration
   a_change_that_nothing_reviews_counts_as_weaker only_moving_the_seed_changes_its_custody
-  no_step_of_the_authority_is_skipped_unless_you_say_so)
+  no_step_of_the_authority_is_skipped_unless_you_say_so only_aws_and_vault_get_the_daily_check)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]

@@ -122,6 +122,21 @@ install_signer() {
   fi
   start signer
   if [ -e creates-pins ]; then save_pins; fi
+  schedule_custody_check
+}
+
+# A signer asks AWS or Vault only at its start. It tests the other backends by itself while it runs.
+schedule_custody_check() {
+  local unit=holdfast-custody-check
+  case $(setting /etc/holdfast/signer.toml custody.backend) in
+    aws-* | vault)
+      systemctl --quiet enable --now $unit.timer
+      # Unlike `start`, this does not wait for the next attempt of a check that has failed.
+      systemctl restart $unit.service ||
+        notes+="the signer runs, but the check of its custody fails, so it may not start again: see 'journalctl --unit $unit'"$'\n'
+      ;;
+    *) if systemctl --quiet is-enabled $unit.timer 2>/dev/null; then systemctl --quiet disable --now $unit.{timer,service}; fi ;;
+  esac
 }
 
 # With them, gateways and operators check each invoice and address that a replica gives them.
