@@ -287,17 +287,17 @@ fn limits(s: &Snapshot) -> Vec<Card> {
     let mut cards = Vec::new();
     if let Some(bound_sat) = limits.loss.bound_sat {
         cards.extend([
-            card("loss bound", bound_sat, false),
-            card("bound in use", limits.used_sat(), limits.is_nearly_used()),
+            card("daily loss limit", bound_sat, false),
+            card("loss limit in use", limits.used_sat(), limits.is_nearly_used()),
             card("of that, paid today", limits.loss.lost_today_sat, false),
             card("closing cost", limits.loss.closing_cost_sat(), false),
-            card("capped orders", limits.loss.capped_orders_sat, false),
-            card("estimated worst day, with closes and caps", limits.loss.worst_day_sat, false),
+            card("operators' daily limits", limits.loss.capped_orders_sat, false),
+            card("estimated worst day, with closes and those limits", limits.loss.worst_day_sat, false),
         ]);
     }
-    cards.push(card("daily allowance", limits.daily_allowance_sat, false));
+    cards.push(card("daily limit without authorisation", limits.daily_allowance_sat, false));
     cards.push(card(
-        "allowance spent",
+        "of that, spent today",
         limits.spent_today_sat,
         limits.spent_today_sat > limits.daily_allowance_sat / 5 * 4,
     ));

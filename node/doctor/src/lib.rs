@@ -70,10 +70,10 @@ pub fn own_clock(us: &str, others: &[(SystemTime, Asked)]) -> Option<Finding> {
 
 pub fn certificate(subject: &str, expires: SystemTime, now: SystemTime) -> Option<Finding> {
     let Ok(left) = expires.duration_since(now) else {
-        return Some(EXPIRED.found(subject, "its certificate, or its authority's, has expired"));
+        return Some(EXPIRED.found(subject, "its certificate, or its CA's, has expired"));
     };
     let days = left.as_secs() / 86_400;
-    let finding = || format!("its certificate, or its authority's, expires in less than {} days", days + 1);
+    let finding = || format!("its certificate, or its CA's, expires in less than {} days", days + 1);
     (days < CERTIFICATE_DAYS).then(|| CERTIFICATE.found(subject, finding()))
 }
 
@@ -95,7 +95,7 @@ const CERTIFICATE_DAYS: u64 = 14;
 const CLOCK: Check = Check {
     name: "clock",
     severity: FindingSeverity::Risk,
-    risk: "orders, invoices and certificates expire at the wrong time",
+    risk: "authorisations, invoices and certificates expire at the wrong time",
     remedy: "synchronise the clocks of both machines with NTP",
 };
 const CERTIFICATE: Check = Check {

@@ -48,6 +48,7 @@ fn each_part_is_shown_with_its_state_and_each_signer_with_its_custody() {
     s.watched.signers = vec![part("one", None), part("two", Some("refused"))];
     s.watched.custody.insert("one".into(), Custody { backend: "pkcs11".into(), has_node_key: true });
     s.watched.custody.insert("two".into(), Custody { backend: "aws-kms".into(), has_node_key: false });
+    s.watched.custody.insert("three".into(), Custody { backend: "vault".into(), has_node_key: false });
     s.watched.other_replicas = vec![Member::new("b", MemberState::Standby, "")];
     s.watched.fronts = vec![Member::new("edge", MemberState::CutOff, "")];
     s.watched.databases = vec![Member::new("db", MemberState::Primary, "")];
@@ -65,6 +66,7 @@ fn each_part_is_shown_with_its_state_and_each_signer_with_its_custody() {
         "up core block 9",
         "node key stays in a PKCS#11 token",
         "unlocked by AWS KMS",
+        "unlocked by Vault",
     ] {
         assert!(first_screen.contains(text), "{text}: {first_screen}");
     }
@@ -89,14 +91,14 @@ fn the_page_begins_with_health_findings_money_and_limits() {
     (limits.loss.bound_sat, limits.loss.lost_today_sat, limits.loss.at_risk_sat) = (Some(900), 20, 300);
     snapshot.watched.limits = Some(limits);
     let html = shown(&snapshot);
-    assert!(html.contains("loss bound</dt><dd>900 ") && html.contains("in use</dt><dd>320 "), "{html}");
+    assert!(html.contains("daily loss limit</dt><dd>900 ") && html.contains("in use</dt><dd>320 "), "{html}");
 
     limits.loss.closing_cost_sat = Some(50);
     limits.loss.worst_day_sat = 950;
     snapshot.watched.limits = Some(limits);
     snapshot.watched.on_top_of_worst_day = "the orders of ann".into();
     for part in [
-        "with closes and caps</dt><dd>950 ",
+        "with closes and those limits</dt><dd>950 ",
         "closing cost</dt><dd>50 ",
         "come the orders of ann",
         "assume a working defence",

@@ -68,7 +68,10 @@ impl Doctor {
         };
         let leader = (!report.has_leader).then(|| NO_LEADER.found("replicas", "none that answers leads"));
         let own = doctor::certificate("this operator", cluster.credentials().expires(), SystemTime::now());
-        let pins = cluster.pins().is_none().then(|| NO_PINS.found("this operator", "the configuration has no pins"));
+        let pins = cluster
+            .pins()
+            .is_none()
+            .then(|| NO_PINS.found("this operator", "the configuration has no pinned public keys"));
         for finding in [leader, own, backup, pins].into_iter().flatten() {
             report.add(finding, None);
         }
@@ -163,7 +166,7 @@ impl Report {
         let mut text: String = self.findings.iter().map(|(finding, by)| self.paragraph(finding, by)).collect();
         let rehearsals = shown::all(&self.rehearsals);
         if !rehearsals.is_empty() {
-            text += &format!("Rehearsals:\n{}\n", shown::table(&rehearsals, &["name", "subject", "success_time"], ""));
+            text += &format!("Self-tests:\n{}\n", shown::table(&rehearsals, &["name", "subject", "success_time"], ""));
         }
         if !self.forecasts.is_empty() {
             let rows: Vec<_> = self.forecasts.iter().map(forecast_row).collect();

@@ -87,8 +87,8 @@ const UNATTENDED: Check = Check {
 const NO_SCREENER: Check = Check {
     name: "screener-none",
     severity: Risk,
-    risk: "the node accepts channels unscreened",
-    remedy: "start your program, and check its token: docs/how-to/peers.md#screen-new-channels",
+    risk: "the node accepts channels without asking your channel acceptor",
+    remedy: "start your program, and check its macaroon: docs/how-to/peers.md#screen-new-channels",
 };
 const LATE: Check = Check {
     name: "screener-late",

@@ -23,7 +23,7 @@ const NONE: Check = Check {
     name: "front-none",
     severity: Outage,
     risk: "no peer is connected, so payments fail, and HTLCs in flight have deadlines",
-    remedy: "start a front. If one runs, its log says why it cannot follow: docs/how-to/peers.md#run-separate-peer-proxies",
+    remedy: "start a peer proxy. If one runs, its log says why it cannot follow: docs/how-to/peers.md#run-separate-peer-proxies",
 };
 const SINGLE: Check = Check {
     name: "front-single",
@@ -35,7 +35,7 @@ pub(super) const UNREACHED: Check = Check {
     name: "standby-fronts",
     severity: Risk,
     risk: "if it takes over, no peer is connected",
-    remedy: "check the fronts' endpoints and logs. If a load balancer sends them to the leader, accept this risk: \
+    remedy: "check the peer proxies' endpoints and logs. If a load balancer sends them to the leader, accept this risk: \
              docs/how-to/peers.md#when-a-proxy-fails",
 };
 

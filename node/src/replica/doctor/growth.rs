@@ -173,7 +173,7 @@ impl Resource {
 const HISTORY: Check = Check {
     name: "channel-history",
     severity: Risk,
-    risk: "it grows with each payment, in every replica's memory. Takeovers slow down, and its close holds up payments",
+    risk: "it grows with each payment, in every replica's memory. Failovers slow down, and its close holds up payments",
     remedy: "the leader moves it out within hours. If not, replace the channel: docs/how-to/monitor.md#replace-a-channel",
 };
 const HTLCS: Check = Check {
@@ -208,7 +208,7 @@ const SIGNER_DISK: Resource = Resource {
     check: Check {
         name: "signer-disk",
         severity: Risk,
-        risk: "a guard on this disk grows with each payment, and the signer stops signing when it cannot write",
+        risk: "a signer database on this disk grows with each payment, and the signer stops signing when it cannot write",
         remedy: "enlarge the disk, or find what else fills it. Delete none of the signer's files",
     },
 };
@@ -229,7 +229,7 @@ const SIGNER_RECORDS: Resource = Resource {
         name: "signer-records",
         severity: Risk,
         risk: "at 100 %, the signers refuse small keysends or new channels, and later new invoices",
-        remedy: "look for a flood in the journal, or give every signer more memory and raise rules.max_records_mb",
+        remedy: "look for a flood in the audit log, or give every signer more memory and raise rules.max_records_mb",
     },
 };
 

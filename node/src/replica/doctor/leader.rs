@@ -93,7 +93,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     }
     if let Some(count @ 1..) = facts.lost_channels {
         all.push(
-            LOST.found("channels", format!("still open, although the guard or the database has lost them: {count}")),
+            LOST.found(
+                "channels",
+                format!("still open, although the signer database or Postgres has lost them: {count}"),
+            ),
         );
     }
     if !facts.stopped.is_empty() {
@@ -150,7 +153,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if balance.reserve_missing_sat > 0 {
         all.push(
             RESERVE
-                .found("wallet", format!("its confirmed coins lack {}sat of the reserve", balance.reserve_missing_sat)),
+                .found("wallet", format!("its confirmed UTXOs lack {}sat of the reserve", balance.reserve_missing_sat)),
         );
     }
     if let Some(newest) = balance.dropped_send_txids.last() {
@@ -201,7 +204,7 @@ const BEHIND: Check = Check {
 };
 const UNKNOWN_PAYMENT: Check = Check {
     remedy: "put back the machine's newest disk. Without one, accept the loss, and run `holdfast-signer guard \
-        mark-restored` first only if the guard is from the same snapshot: docs/how-to/recover.md",
+        mark-restored` first only if the signer database is from the same snapshot: docs/how-to/recover.md",
     ..BEHIND
 };
 const LISTENING: Check = Check {
@@ -213,7 +216,7 @@ const LISTENING: Check = Check {
 const UNDECIDED: Check = Check {
     name: "database-undecided",
     severity: Outage,
-    risk: "new withdrawals and payments without an order wait, and lookups of unknown payments fail",
+    risk: "new withdrawals and payments without an authorisation wait, and lookups of unknown payments fail",
     remedy: "compare your books, and run `holdfast database decide --rest --failed`: docs/how-to/recover.md",
 };
 const ADDRESSES_LOST: Check = Check {
@@ -310,7 +313,7 @@ const RESERVE: Check = Check {
     name: "reserve",
     severity: Risk,
     risk: "if fees are high when channels close, you may lose their HTLCs",
-    remedy: "send coins to the wallet: docs/how-to/wallet.md",
+    remedy: "fund the wallet: docs/how-to/wallet.md",
 };
 const DROPPED: Check = Check {
     name: "withdrawals-dropped",
@@ -329,7 +332,7 @@ const CLAIMS: Check = Check {
     name: "claims",
     severity: Outage,
     risk: "they may miss their deadlines, and you lose their HTLCs",
-    remedy: "send coins to the wallet now: docs/reference/fees.md",
+    remedy: "fund the wallet now: docs/reference/fees.md",
 };
 const UNCHECKED: Check = Check {
     name: "reserve-unchecked",

@@ -23,7 +23,7 @@ pub(super) fn judge(signers: &[Answer<Info>]) -> Vec<Finding> {
         findings.push(USED.found("signers", format!("{used_sat}sat of the {limit_sat}sat for forwards are in use")));
     }
     if loss.channel_places.is_some() && loss.free_places <= kept_for_named_peers(&loss) {
-        let free = format!("{} of {} places for channels are free", loss.free_places, loss.channel_places());
+        let free = format!("{} of the channel quota's {} units are free", loss.free_places, loss.channel_places());
         findings.push(PLACES.found("signers", free));
     }
     findings
@@ -36,13 +36,13 @@ fn row<'a>(info: &'a Info, name: &str) -> Option<&'a Limit> {
 const USED: Check = Check {
     name: "loss-bound-used",
     severity: Risk,
-    risk: "the node declines the forwards that do not fit; deposits and ordered payments go on",
+    risk: "the node declines the forwards that do not fit; deposits and authorised payments go on",
     remedy: "to forward more, raise rules.max_daily_loss_sat, and rules.daily_repayments_sat if that is used up",
 };
 const PLACES: Check = Check {
     name: "channel-places",
     severity: Note,
-    risk: "the node declines the channels of strangers; you can still order channels",
+    risk: "the node declines channels from new peers; you can still authorise your own",
     remedy: "close idle channels of peers, or raise rules.channel_places, which raises the worst day",
 };
 

@@ -177,7 +177,7 @@ const SLOT: Check = Check {
 const CONNECTIONS: Check = Check {
     name: "postgres-connections",
     severity: Risk,
-    risk: "a takeover may find no connection",
+    risk: "a failover may find no connection",
     remedy: "raise max_connections, or disconnect other clients",
 };
 const SNAPSHOT: Check = Check {
