@@ -8,11 +8,14 @@ use holdfast_proto::{
     error::Error,
     node::{signed, v1},
 };
-use holdfast_requests::calls::{
-    idempotency::{Asked, Key},
-    mempool::unavailable,
-    parse,
-    pending::SendDetails,
+use holdfast_requests::{
+    calls::{
+        idempotency::{Asked, Key},
+        mempool::unavailable,
+        parse,
+        pending::SendDetails,
+    },
+    spend::Permit,
 };
 use holdfast_wallet::{Bump, Outbid};
 use tokio::task::block_in_place;
@@ -29,6 +32,7 @@ impl Onchain {
     /// Replaces the transaction or its whole chain, or adds a child that pays for both.
     pub async fn bump(
         self: &Arc<Self>,
+        _: Permit,
         request: v1::BumpTransactionRequest,
     ) -> Result<v1::BumpTransactionResponse, Error> {
         self.calls.must_run()?;

@@ -5,7 +5,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 use bitcoin::{Amount, FeeRate, OutPoint};
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::error::Error;
-use holdfast_requests::{calls::pending::SendDetails, gateways::is_denial};
+use holdfast_requests::{calls::pending::SendDetails, spend::is_denial};
 use holdfast_wallet::{Pays, Spend, WalletError};
 use tokio::{task::block_in_place, time::sleep};
 

@@ -8,10 +8,13 @@ use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
 };
-use holdfast_requests::calls::{
-    idempotency::{Asked, Key},
-    limits, parse,
-    pending::SendDetails,
+use holdfast_requests::{
+    calls::{
+        idempotency::{Asked, Key},
+        limits, parse,
+        pending::SendDetails,
+    },
+    spend::Permit,
 };
 use holdfast_wallet::Consolidation;
 use tokio::{task::block_in_place, time::sleep};
@@ -38,6 +41,7 @@ const LOOK: Duration = Duration::from_secs(2);
 impl Onchain {
     pub async fn consolidate(
         self: &Arc<Self>,
+        _: Permit,
         request: v1::ConsolidateCoinsRequest,
     ) -> Result<v1::ConsolidateCoinsResponse, Error> {
         self.calls.must_run()?;

@@ -20,6 +20,7 @@ use holdfast_requests::{
         pending::{PendingSend, SendDetails},
     },
     restore::GUARD_BEHIND,
+    spend::NotFinal,
 };
 use holdfast_wallet::Wallet;
 use lightning::{chain::chaininterface::BroadcasterInterface, sign::EntropySource};
@@ -234,7 +235,11 @@ impl Onchain {
         if pending.details.withdrawal.is_some() {
             // A client may refund it now, and an older copy of the database would still send it.
             self.restore.failed();
-            self.restore.failures_witnessed().await?;
+            match self.restore.final_failure().await {
+                Err(NotFinal::Unconfirmed(error)) => return Err(error),
+                // The transaction is given up either way. Under a hold, its caller hears a doubt instead of the refusal.
+                Ok(()) | Err(NotFinal::Held(_)) => {}
+            }
         }
         self.calls.committed().await
     }

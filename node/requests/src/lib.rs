@@ -3,6 +3,7 @@
 //! A request with an idempotency key is carried out at most once. A request that may have been carried out is never
 //! refused, because clients refund after a refusal.
 //!
+//! - [`spend`]: the one place that can refuse a request that spends. **Start reading there.**
 //! - [`calls`]: what all calls share, such as idempotency keys.
 //! - [`gateways`]: the records that gateways share, such as budgets.
 //! - [`restore`]: holds the node back if its database is an old copy.
@@ -16,3 +17,4 @@ pub mod gateways;
 pub mod metrics;
 pub mod quarantine;
 pub mod restore;
+pub mod spend;

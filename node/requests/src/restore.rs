@@ -207,7 +207,7 @@ impl Restore {
     }
 
     /// Explains the hold to a caller, with its remedy.
-    fn why_held(&self) -> Option<String> {
+    pub(crate) fn why_held(&self) -> Option<String> {
         let why = self.behind()?;
         let remedy = if self.is_guard_held() {
             image::REMEDY
@@ -437,7 +437,7 @@ impl Restore {
     }
 
     /// Waits until the signers would notice a database that lacks a failure, and so could still pay.
-    pub async fn failures_witnessed(&self) -> Result<(), Error> {
+    pub(crate) async fn failures_witnessed(&self) -> Result<(), Error> {
         let count = self.state().covers_failures;
         match self.is_reported_within(count, PATIENCE_FOR_FAILURE).await {
             true => Ok(()),

@@ -21,10 +21,10 @@ use holdfast_proto::{
     signer::v1::OldCopies,
 };
 use holdfast_requests::{
-    gateways::is_denial,
     metrics::NodeMetrics,
     quarantine::{Quarantine, Suspect},
     restore::Restore,
+    spend::{NotFinal, Requests},
 };
 use lightning::ln::types::ChannelId;
 
@@ -138,7 +138,7 @@ async fn p6_the_signers_hear_of_each_spending_call_that_has_an_answer() {
 struct Node {
     state: State,
     restore: Arc<Restore>,
-    quarantine: Arc<Quarantine>,
+    requests: Requests,
     has_worked: Cell<bool>,
 }
 
@@ -154,37 +154,21 @@ impl Node {
             Sound | SignersAway | HeldBySigners | HeldInCall => {}
         }
         let quarantine = Arc::new(Quarantine::load(kv, 1, NodeMetrics::default(), |_| Relation::Channel));
-        Self { state, restore, quarantine, has_worked: Cell::new(false) }
+        let requests = Requests::new(Arc::default(), restore.clone(), quarantine);
+        Self { state, restore, requests, has_worked: Cell::new(false) }
     }
 
-    /// Takes the steps of the replica's `recorded` and `spent`, and of the leader's `submit`.
     async fn call(&self, caller: Caller, result: Answer) -> Answer {
-        let doubt = |error| self.restore.doubt_refusal(error);
-        self.restore.admit_soon().await.map_err(doubt)?;
-        if caller == Lookup {
-            return self.work(result).await.map_err(doubt);
+        match caller {
+            Operator => self.requests.spend(REQUEST, |_| self.work(result)).await,
+            Gateway => self.requests.spend_for_gateway(REQUEST, |_| self.work(result)).await,
+            Lookup => self.requests.look_up(self.work(result)).await,
         }
-        self.quarantine.must_admit(&REQUEST).map_err(doubt)?;
-        let mut answer = self.work(result).await;
-        if caller == Gateway {
-            answer = answer.map_err(doubt);
-            let is_failed = |it: &v1::Payment| it.status() == v1::PaymentStatus::Failed;
-            let has_failed = |it: &v1::SubmitResponse| it.failed_part.is_some() || it.payment.iter().any(is_failed);
-            if answer.as_ref().map_or_else(is_denial, has_failed) {
-                self.restore.failures_witnessed().await.and_then(|()| self.restore.admit()).map_err(doubt)?;
-            }
-            if let Err(Error::Refused { rule, why }) = &answer {
-                answer = Ok(refusal(rule, why));
-            }
-        }
-        answer.inspect(|_| self.restore.changed()).map_err(doubt)
     }
 
-    /// Takes the steps of the leader's `fence`, and of `publish_failure`.
     async fn confirm_failure(&self, name: &str) -> Result<(), Error> {
-        self.restore.failures_witnessed().await?;
-        self.work(()).await;
-        self.restore.admit().map_err(|held| if name == "fence" { held } else { self.restore.doubt_refusal(held) })
+        let confirmed = self.restore.final_failure_with(self.work(Ok(()))).await;
+        confirmed.map_err(if name == "fence" { NotFinal::into_refusal } else { Error::from })
     }
 
     async fn work<T>(&self, result: T) -> T {

@@ -11,30 +11,13 @@ use holdfast_proto::{
     node::{duration, signed, v1},
     scope::Scope,
 };
-use holdfast_requests::{
-    calls::parse,
-    quarantine::{Suspect, trail::blamed},
-};
+use holdfast_requests::{calls::parse, quarantine::Suspect};
 use tokio::task::block_in_place;
 
 use super::{imported, lost_owners, receipts::Receipts};
 
 /// The leader's node, as the API calls it.
 pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts);
-
-impl ApiCalls {
-    /// Runs a call whose result the caller books. An old copy of the database would do it a second time, so it refuses.
-    async fn recorded<T>(&self, request: Suspect, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        self.0.admit().await?;
-        self.0.quarantine.must_admit(&request)?;
-        blamed(request, call).await.inspect(|_| self.0.restore().changed())
-    }
-
-    /// Passes on the answer of a call that spends, unless it denies what lost records may have carried out.
-    fn spent<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
-        answer.map_err(|error| self.0.restore().doubt_refusal(error))
-    }
-}
 
 #[async_trait]
 impl LeaderCalls for ApiCalls {
@@ -45,7 +28,7 @@ impl LeaderCalls for ApiCalls {
             self.0.restore().must_know_addresses()?;
             self.0.onchain.new_address(request).await
         };
-        let address = self.recorded(suspect, new_address).await?;
+        let address = self.0.requests.record(suspect, new_address).await?;
         if let Some(scope) = scope {
             self.0.gateways.assign_address(&scope, &address.address).await?;
         }
@@ -118,23 +101,25 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn open_channel(&self, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.channels.open(request)).await)
+        self.0.requests.spend(Suspect::request(&request), |permit| self.0.channels.open(permit, request)).await
     }
 
     async fn open_channels(&self, request: v1::OpenChannelsRequest) -> Result<v1::Funding, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.channels.open_many(request)).await)
+        self.0.requests.spend(Suspect::request(&request), |permit| self.0.channels.open_many(permit, request)).await
     }
 
     async fn propose_funding(&self, request: v1::ProposeFundingRequest) -> Result<v1::Funding, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.channels.propose_funding(request)).await)
+        let suspect = Suspect::request(&request);
+        self.0.requests.spend(suspect, |permit| self.0.channels.propose_funding(permit, request)).await
     }
 
     async fn publish_funding(&self, request: v1::PublishFundingRequest) -> Result<v1::Funding, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.channels.publish_funding(request)).await)
+        let suspect = Suspect::request(&request);
+        self.0.requests.spend(suspect, |permit| self.0.channels.publish_funding(permit, request)).await
     }
 
     async fn cancel_funding(&self, request: v1::CancelFundingRequest) -> Result<v1::Funding, Error> {
-        self.recorded(Suspect::request(&request), self.0.channels.cancel_funding(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.channels.cancel_funding(request)).await
     }
 
     async fn get_funding(&self, request: v1::GetFundingRequest) -> Result<v1::Funding, Error> {
@@ -157,46 +142,47 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn create_invoice(&self, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.receiving.create_invoice(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.receiving.create_invoice(request)).await
     }
 
     async fn pay_invoice(&self, request: v1::PayInvoiceRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayInvoiceRequest { wait: None, ..request.clone() });
-        self.spent(self.recorded(suspect, self.0.payments.sending.pay(request, None)).await)
+        self.0.requests.spend(suspect, |permit| self.0.payments.sending.pay(permit, request, None)).await
     }
 
     async fn pay_offer(&self, request: v1::PayOfferRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::PayOfferRequest { wait: None, ..request.clone() });
-        self.spent(self.recorded(suspect, self.0.payments.offers.pay_offer(request, None)).await)
+        self.0.requests.spend(suspect, |permit| self.0.payments.offers.pay_offer(permit, request, None)).await
     }
 
     async fn send_keysend(&self, request: v1::SendKeysendRequest) -> Result<v1::Payment, Error> {
         let suspect = Suspect::request(&v1::SendKeysendRequest { wait: None, ..request.clone() });
-        self.spent(self.recorded(suspect, self.0.payments.sending.keysend(request, None)).await)
+        self.0.requests.spend(suspect, |permit| self.0.payments.sending.keysend(permit, request, None)).await
     }
 
     async fn settle_invoice(&self, request: v1::SettleInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.receiving.settle(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.receiving.settle(request)).await
     }
 
     async fn cancel_invoice(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.receiving.cancel(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.receiving.cancel(request)).await
     }
 
     async fn create_offer(&self, request: v1::CreateOfferRequest) -> Result<v1::Offer, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.offers.create_offer(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.offers.create_offer(request)).await
     }
 
     async fn disable_offer(&self, request: v1::DisableOfferRequest) -> Result<v1::Offer, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.offers.disable_offer(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.offers.disable_offer(request)).await
     }
 
     async fn create_refund(&self, request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.payments.offers.create_refund(request, None)).await)
+        let suspect = Suspect::request(&request);
+        self.0.requests.spend(suspect, |permit| self.0.payments.offers.create_refund(permit, request, None)).await
     }
 
     async fn claim_refund(&self, request: v1::ClaimRefundRequest) -> Result<v1::Payment, Error> {
-        self.recorded(Suspect::request(&request), self.0.payments.offers.claim_refund(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.payments.offers.claim_refund(request)).await
     }
 
     async fn reset_routing(&self, _: v1::ResetRoutingRequest) -> Result<v1::ResetRoutingResponse, Error> {
@@ -237,7 +223,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.submit(request)).await)
+        self.0.submit(request).await
     }
 
     async fn fence(&self, request: v1::FenceRequest) -> Result<v1::FenceResponse, Error> {
@@ -284,8 +270,8 @@ impl LeaderCalls for ApiCalls {
         &self,
         request: v1::AssignLostDepositsRequest,
     ) -> Result<v1::AssignLostDepositsResponse, Error> {
-        self.recorded(Suspect::request(&request), lost_owners::assign(&self.0, &self.1.store, self.1.term, request))
-            .await
+        let suspect = Suspect::request(&request);
+        self.0.requests.record(suspect, lost_owners::assign(&self.0, &self.1.store, self.1.term, request)).await
     }
 
     async fn decide_lost_payment(
@@ -304,35 +290,34 @@ impl LeaderCalls for ApiCalls {
             (true, _) => return Err(Error::misuse("failed", "excludes preimage: give only one of them")),
             (false, text) => Some(parse::hash("preimage", text)?),
         };
-        self.recorded(Suspect::request(&request), self.0.payments.sending.decide_lost(id, preimage)).await?;
+        self.0.requests.record(Suspect::request(&request), self.0.payments.sending.decide_lost(id, preimage)).await?;
         Ok(v1::DecideLostPaymentResponse {})
     }
 
     async fn send_coins(&self, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.send(request)).await)
+        self.0.requests.spend(Suspect::request(&request), |permit| self.0.onchain.send(permit, request)).await
     }
 
     async fn get_withdrawal(&self, request: v1::GetWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
-        self.spent(self.0.admit().await)?;
-        self.spent(self.0.onchain.get_withdrawal(request).await)
+        self.0.requests.look_up(self.0.onchain.get_withdrawal(request)).await
     }
 
     async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
-        self.recorded(Suspect::request(&request), self.0.onchain.cancel_withdrawal(request)).await
+        self.0.requests.record(Suspect::request(&request), self.0.onchain.cancel_withdrawal(request)).await
     }
 
     async fn bump_transaction(
         &self,
         request: v1::BumpTransactionRequest,
     ) -> Result<v1::BumpTransactionResponse, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.bump(request)).await)
+        self.0.requests.spend(Suspect::request(&request), |permit| self.0.onchain.bump(permit, request)).await
     }
 
     async fn consolidate_coins(
         &self,
         request: v1::ConsolidateCoinsRequest,
     ) -> Result<v1::ConsolidateCoinsResponse, Error> {
-        self.spent(self.recorded(Suspect::request(&request), self.0.onchain.consolidate(request)).await)
+        self.0.requests.spend(Suspect::request(&request), |permit| self.0.onchain.consolidate(permit, request)).await
     }
 
     async fn set_label(&self, request: v1::SetLabelRequest) -> Result<v1::Label, Error> {

@@ -41,6 +41,7 @@ use holdfast_requests::{
     calls::{Calls, signed_order},
     gateways::Gateways,
     quarantine::Quarantine,
+    spend::Requests,
 };
 use holdfast_signer_client::RemoteKeys;
 use lightning::{ln::channel_state::ChannelDetails, types::features::NodeFeatures};
@@ -59,6 +60,7 @@ pub struct LightningNode {
     pub peers: Peers,
     pub quarantine: Arc<Quarantine>,
     pub recoveries: Arc<Recoveries>,
+    pub requests: Requests,
     pub routes: Routes,
     pub(crate) calls: Arc<Calls>,
     pub(crate) keys: Arc<RemoteKeys>,

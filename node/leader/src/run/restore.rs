@@ -40,12 +40,7 @@ impl LightningNode {
 
     /// Fails while the node is held, or still listens to its peers after a moment.
     pub async fn admit(&self) -> Result<(), Error> {
-        let admitted = self.restore().admit_soon().await;
-        if self.restore().has_only_unknown_payment() {
-            // A deposed leader does not know the payments of the next one. It must send its caller there.
-            self.calls.committed().await?;
-        }
-        admitted
+        self.requests.admit().await
     }
 
     /// Waits until the database durably has a new count, which the signers should record.

@@ -8,52 +8,46 @@ use holdfast_proto::{
 };
 use holdfast_requests::{
     calls::parse,
-    gateways::{Spending, Submission, is_denial},
+    gateways::{Spending, Submission},
+    quarantine::Suspect,
+    spend::{NotFinal, Permit},
 };
 
 use super::LightningNode;
 
 impl LightningNode {
     pub async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
-        let outcome = self.carry_out(request).await.map_err(|error| self.restore().doubt_refusal(error));
-        if outcome.as_ref().map_or_else(is_denial, has_failed) {
-            self.failures_are_final().await.map_err(|error| self.restore().doubt_refusal(error))?;
-        }
-        let answer = match outcome {
-            Err(Error::Refused { rule, why: reason }) => {
-                v1::SubmitResponse { refusal: Some(v1::SubmitRefusal { rule, reason }), ..Default::default() }
-            }
-            answer => answer?,
-        };
+        let suspect = Suspect::request(&request);
+        let answer = self.requests.spend_for_gateway(suspect, |permit| self.carry_out(permit, request)).await?;
         Ok(v1::SubmitResponse { now: Some(self.gateways.now()), ..answer })
     }
 
-    async fn carry_out(&self, mut request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
+    async fn carry_out(&self, permit: Permit, mut request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {
         let mut answer = v1::SubmitResponse::default();
         match request.call.take().ok_or_else(|| Error::misuse("call", "is missing, or unknown to this replica"))? {
             Call::PayInvoice(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.sending.pay(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.sending.pay(permit, call, Some(submission)).await?);
             }
             Call::PayOffer(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.offers.pay_offer(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.offers.pay_offer(permit, call, Some(submission)).await?);
             }
             Call::SendKeysend(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = Some(self.payments.sending.keysend(call, Some(submission)).await?);
+                answer.payment = Some(self.payments.sending.keysend(permit, call, Some(submission)).await?);
             }
             Call::CreateRefund(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.payment = self.payments.offers.create_refund(call, Some(submission)).await?.payment;
+                answer.payment = self.payments.offers.create_refund(permit, call, Some(submission)).await?.payment;
             }
             Call::SendToRoute(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer = self.payments.sending.send_to_route(call, submission).await?;
+                answer = self.payments.sending.send_to_route(permit, call, submission).await?;
             }
             Call::SendCoins(call) => {
                 let submission = Submission::parse(&request, &call.idempotency_key)?;
-                answer.withdrawal = Some(self.onchain.submit(call, submission).await?);
+                answer.withdrawal = Some(self.onchain.submit(permit, call, submission).await?);
             }
         }
         Ok(answer)
@@ -108,18 +102,8 @@ impl LightningNode {
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
         };
         if confirms_failures {
-            self.failures_are_final().await?;
+            self.restore().final_failure().await.map_err(NotFinal::into_refusal)?;
         }
         Ok(v1::FenceResponse { payment: row.map(payment_message) })
     }
-
-    /// Waits until the signers have recorded the failures so far. Their answer may tell that the node is an old image.
-    async fn failures_are_final(&self) -> Result<(), Error> {
-        self.restore().failures_witnessed().await?;
-        self.restore().admit()
-    }
-}
-
-fn has_failed(answer: &v1::SubmitResponse) -> bool {
-    answer.failed_part.is_some() || answer.payment.as_ref().is_some_and(|it| it.status() == v1::PaymentStatus::Failed)
 }

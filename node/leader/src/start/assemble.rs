@@ -27,7 +27,7 @@ use holdfast_payments::{
     forwarding::{forwards::Forwards, screening::Screening},
     routes::Routes,
 };
-use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics};
+use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics, spend::Requests};
 use tokio::{runtime::Handle, sync::Notify, task::block_in_place};
 
 use self::{
@@ -313,6 +313,7 @@ fn node(
         },
         quarantine: quarantine.clone(),
         recoveries,
+        requests: Requests::new(calls.queue().clone(), core.restore.clone(), quarantine.clone()),
         routes: Routes { manager: manager.clone(), router: routing.router.clone() },
         calls: calls.clone(),
         keys: keys.clone(),

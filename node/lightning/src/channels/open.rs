@@ -22,7 +22,8 @@ use holdfast_requests::{
         outcomes::Outcomes,
         parse,
     },
-    restore::{MAY_BE_LOST, may_be_done},
+    restore::may_be_done,
+    spend::Permit,
 };
 use holdfast_wallet::{Reserve, WalletError};
 use lightning::util::{
@@ -48,11 +49,11 @@ const MAX_HTLCS: u32 = 483;
 const AGREED_WITHIN: Duration = Duration::from_secs(30);
 
 impl Channels {
-    pub async fn open(self: &Arc<Self>, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
+    pub async fn open(self: &Arc<Self>, permit: Permit, request: v1::OpenChannelRequest) -> Result<v1::Channel, Error> {
         let key = key(&request, &parse::node_id(&request.node_id)?)?;
         let fee_rate_sat_per_vb = request.fee_rate_sat_per_vb;
         let alone = v1::OpenChannelsRequest { channels: vec![request], fee_rate_sat_per_vb, ..Default::default() };
-        let id = self.begin_once(alone, key).await?;
+        let id = self.begin_once(permit, alone, key).await?;
         // An earlier release has left only the channel's row.
         if self.published_outpoint(id).await?.is_none() {
             self.negotiated(id).await?;
@@ -60,7 +61,11 @@ impl Channels {
         self.opened(id, self.published_outpoint(id).await?.unwrap_or_default()).await
     }
 
-    pub async fn open_many(self: &Arc<Self>, request: v1::OpenChannelsRequest) -> Result<v1::Funding, Error> {
+    pub async fn open_many(
+        self: &Arc<Self>,
+        permit: Permit,
+        request: v1::OpenChannelsRequest,
+    ) -> Result<v1::Funding, Error> {
         if !(1..=MOST_CHANNELS).contains(&request.channels.len()) {
             return Err(Error::misuse("channels", format!("must be 1 to {MOST_CHANNELS}")));
         }
@@ -74,14 +79,19 @@ impl Channels {
         let channels = channels.collect::<Result<_, Error>>()?;
         let asked = v1::OpenChannelsRequest { channels, external: request.external, ..Default::default() };
         let key = Key::parse(&request.idempotency_key, &[b"open many", &asked.encode_to_vec()])?;
-        let id = self.begin_once(request, key).await?;
+        let id = self.begin_once(permit, request, key).await?;
         Ok(self.negotiated(id).await?.message(self.network))
     }
 
-    async fn begin_once(self: &Arc<Self>, request: v1::OpenChannelsRequest, key: Option<Key>) -> Result<u128, Error> {
+    async fn begin_once(
+        self: &Arc<Self>,
+        permit: Permit,
+        request: v1::OpenChannelsRequest,
+        key: Option<Key>,
+    ) -> Result<u128, Error> {
         self.calls.must_run()?;
         let this = self.clone();
-        self.calls.spend_once(key, move |asked| async move { this.begin_opening(request, asked).await }).await
+        self.calls.spend_once(permit, key, move |asked| async move { this.begin_opening(request, asked).await }).await
     }
 
     /// Returns the funding's id once the request is durable.
@@ -161,8 +171,8 @@ impl Channels {
             return Ok(());
         }
         for v1::OpenChannelRequest { order, .. } in channels {
-            if order.is_empty() && self.restore.is_undecided() {
-                return Err(may_be_done(MAY_BE_LOST));
+            if order.is_empty() {
+                self.restore.doubt_if_undecided()?;
             }
             let outcome = self.calls.outcome_of_order(order).await?;
             if let Ok(txid) = Txid::from_slice(&outcome.txid) {

@@ -14,11 +14,7 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1};
-use holdfast_requests::{
-    calls::pending::PendingSend,
-    clock::unix_now,
-    restore::{MAY_BE_LOST, may_be_done},
-};
+use holdfast_requests::{calls::pending::PendingSend, clock::unix_now};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{
@@ -57,9 +53,7 @@ impl Onchain {
             Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
             // Only the key of a failed withdrawal has its request as its result.
             None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
-                if self.restore.is_undecided() {
-                    return Err(may_be_done(MAY_BE_LOST));
-                }
+                self.restore.doubt_if_undecided()?;
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }
             _ => Err(Error::refused("already-sent", "it is too late: repeat the request to see its transaction")),
@@ -73,12 +67,8 @@ impl Onchain {
             return Ok(());
         }
         self.calls.committed().await?;
-        let restore = &self.restore;
-        restore.failed();
-        restore.failures_witnessed().await?;
-        self.must_have_searched().await?;
-        // The signers' answer or the mempool may tell that the node is an old image, whose lost state has sent it.
-        restore.admit().map_err(|held| restore.doubt_refusal(held))?;
+        self.restore.failed();
+        self.restore.final_failure_with(self.must_have_searched()).await?;
         // Only a leader of release d57b3a5 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {

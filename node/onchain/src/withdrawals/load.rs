@@ -4,7 +4,7 @@ use bitcoin::{OutPoint, Txid, hashes::Hash};
 use holdfast_proto::{error::Error, signer::v1::OrderState};
 use holdfast_requests::{
     calls::{key_use::KeyUse, mempool::unavailable},
-    gateways::is_denial,
+    spend::is_denial,
 };
 use holdfast_wallet::Pays;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;

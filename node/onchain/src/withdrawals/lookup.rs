@@ -20,7 +20,7 @@ use holdfast_requests::{
         key_use::{self, FoundWithdrawal, KeyResult, KeyUse, record_name},
     },
     gateways::Spending,
-    restore::{MAY_BE_LOST, may_be_done},
+    restore::may_be_done,
 };
 use tokio::time::timeout;
 
@@ -94,12 +94,8 @@ impl Onchain {
     /// Fails unless a client may refund the key, which has either failed or is unknown.
     async fn must_be_final(&self, key: &str, has_failed: bool) -> Result<(), Error> {
         let restore = &self.restore;
-        restore.failures_witnessed().await?;
-        // The signers' answer or the mempool may just have shown that the node is an old image.
-        self.admit_withdrawal().await?;
-        if restore.is_undecided() {
-            return Err(may_be_done(MAY_BE_LOST));
-        }
+        restore.final_failure_with(self.admit_withdrawal()).await?;
+        restore.doubt_if_undecided()?;
         if has_failed {
             return Ok(());
         }

@@ -34,7 +34,8 @@ use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::key_use::{self, KeyUse},
-    gateways::{Submission, is_denial},
+    gateways::Submission,
+    spend::{Permit, is_denial},
 };
 use lightning::chain::chaininterface::BroadcasterInterface;
 
@@ -48,24 +49,30 @@ use super::Onchain;
 
 impl Onchain {
     /// Answers an operator's request.
-    pub async fn send(self: &Arc<Self>, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Error> {
-        self.clone().withdraw(request, None).await
+    pub async fn send(
+        self: &Arc<Self>,
+        permit: Permit,
+        request: v1::SendCoinsRequest,
+    ) -> Result<v1::SendCoinsResponse, Error> {
+        self.clone().withdraw(permit, request, None).await
     }
 
     /// Answers a request that a gateway has submitted, and charges its token.
     pub async fn submit(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::SendCoinsRequest,
         submission: Submission,
     ) -> Result<v1::SendCoinsResponse, Error> {
         let submission = Arc::new(submission);
         // Each layer copies the future that it wraps, and so a debug build would overflow its stack.
-        let withdraw = Box::pin(self.clone().withdraw(request, Some(submission.clone())));
+        let withdraw = Box::pin(self.clone().withdraw(permit, request, Some(submission.clone())));
         self.gateways.withdraw(submission, withdraw).await
     }
 
     async fn withdraw(
         self: Arc<Self>,
+        _: Permit,
         request: v1::SendCoinsRequest,
         submission: Option<Arc<Submission>>,
     ) -> Result<v1::SendCoinsResponse, Error> {

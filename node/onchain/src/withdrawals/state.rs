@@ -30,8 +30,8 @@ use std::fmt::Display;
 use bitcoin::{OutPoint, Txid};
 use holdfast_proto::{error::Error, signer::v1::OrderState};
 use holdfast_requests::{
-    gateways::is_denial,
     restore::{MAY_BE_LOST, may_be_done},
+    spend::is_denial,
 };
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 

@@ -15,6 +15,7 @@ use holdfast_requests::{
     },
     clock::unix_now,
     gateways::Submission,
+    spend::Permit,
 };
 use lightning::{
     offers::{
@@ -123,6 +124,7 @@ impl Offers {
 
     pub async fn pay_offer(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::PayOfferRequest,
         submission: Option<Submission>,
     ) -> Result<v1::Payment, Error> {
@@ -164,7 +166,7 @@ impl Offers {
             .formerly_offer(text, note)
             .submitted(submission);
         let job = Job::RequestInvoice { offer: plain, payer_note };
-        self.sending.send(outgoing, Start::Job { job, order: request.order }).await
+        self.sending.send(permit, outgoing, Start::Job { job, order: request.order }).await
     }
 }
 

@@ -14,6 +14,7 @@ use holdfast_requests::{
     },
     clock::unix_now,
     gateways::Submission,
+    spend::Permit,
 };
 use lightning::{ln::channelmanager::PaymentId, offers::refund::Refund, sign::EntropySource};
 use tokio::task::block_in_place;
@@ -34,6 +35,7 @@ const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
 impl Offers {
     pub async fn create_refund(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::CreateRefundRequest,
         submission: Option<Submission>,
     ) -> Result<v1::CreateRefundResponse, Error> {
@@ -76,7 +78,8 @@ impl Offers {
                 }
             }
         };
-        let mut payment = self.sending.send(outgoing.submitted(submission), Start::Refund(Box::new(create))).await?;
+        let mut payment =
+            self.sending.send(permit, outgoing.submitted(submission), Start::Refund(Box::new(create))).await?;
         // An order names the refund, so it can only come with a later call.
         self.calls.show_order(&request.order).await?;
         // Only this call shows a refund that can still be claimed.

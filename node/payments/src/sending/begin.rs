@@ -23,9 +23,10 @@ use holdfast_requests::{
         key_use,
         outcomes::{Outcomes, Watch},
     },
-    gateways::{Subject, Submission, is_denial},
+    gateways::{Subject, Submission},
     quarantine::{Suspect, trail::blame},
     restore::{MAY_BE_LOST, is_guard_behind, may_be_done},
+    spend::{Permit, is_denial},
 };
 use lightning::{sign::EntropySource, types::payment::PaymentSecret};
 use tokio::sync::OwnedMutexGuard;
@@ -151,11 +152,16 @@ type CreateRefund = Box<dyn FnOnce() -> Result<String, Error> + Send>;
 impl Sending {
     /// Accepts a payment, and answers when it ends or the wait times out. The payment continues if the caller goes away.
     /// If the payment already exists, a call without a key joins it, and a call with a new key fails.
-    pub async fn send(self: &Arc<Self>, outgoing: Outgoing, start: Start) -> Result<v1::Payment, Error> {
+    pub async fn send(
+        self: &Arc<Self>,
+        permit: Permit,
+        outgoing: Outgoing,
+        start: Start,
+    ) -> Result<v1::Payment, Error> {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
-        let begun = self.calls.spend_once(outgoing.key.clone(), move |asked| async move {
+        let begun = self.calls.spend_once(permit, outgoing.key.clone(), move |asked| async move {
             match asked {
                 Asked::Before(id) => Ok((id, None)),
                 Asked::Now(_) => Ok((id, this.begin(&outgoing, start, &place, turn).await?)),
@@ -192,7 +198,7 @@ impl Sending {
                 Some(outgoing.record(job.clone(), Stage::Unapproved { order: hex::encode(order) }))
             }
             // A repetition would be a second refund, and the signers cannot recognise it.
-            Start::Refund(_) if self.restore.is_undecided() => return Err(may_be_done(MAY_BE_LOST)),
+            Start::Refund(_) => self.restore.doubt_if_undecided().map(|()| None)?,
             _ => None,
         };
         if let Some(record) = doubtful

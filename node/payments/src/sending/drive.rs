@@ -13,9 +13,9 @@ use holdfast_proto::{
     signer::v1::{OfferPayment, Payment, approve_request::What},
 };
 use holdfast_requests::{
-    gateways::is_denial,
     quarantine::{Suspect, trail::blamed},
     restore::is_guard_behind,
+    spend::is_denial,
 };
 use holdfast_routing::{Step, Time};
 use lightning::{ln::channelmanager::PaymentId, sign::EntropySource, util::ser::Writeable};

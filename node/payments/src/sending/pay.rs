@@ -12,6 +12,7 @@ use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::{limits, parse},
     gateways::Submission,
+    spend::Permit,
 };
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
@@ -92,6 +93,7 @@ impl Bill {
 impl Sending {
     pub async fn pay(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::PayInvoiceRequest,
         submission: Option<Submission>,
     ) -> Result<v1::Payment, Error> {
@@ -124,14 +126,14 @@ impl Sending {
             // Nobody checks the secret and the amount of a payment that stays here, so the invoice has to prove them.
             let order = request.allow_internal_with_receipt.then_some(request.order);
             return match is_whole {
-                true => self.send(outgoing, Start::Internal { secret, order }).await,
+                true => self.send(permit, outgoing, Start::Internal { secret, order }).await,
                 false => Err(Error::misuse("details", "name this node: pay the invoice itself")),
             };
         }
         let asked = Request::of(&outgoing);
         let transfer = Transfer::new(hash, &onion, &route(params, amount_msat, budget));
         let job = Job::Send(transfer.within(request.route, is_circle));
-        match self.send(outgoing, Start::Job { job, order: request.order }).await? {
+        match self.send(permit, outgoing, Start::Job { job, order: request.order }).await? {
             // The end of its inbound side has ended the wait.
             sent if is_circle && sent.status() == v1::PaymentStatus::Pending => self.join(hash, &asked).await,
             sent => Ok(sent),
@@ -140,6 +142,7 @@ impl Sending {
 
     pub async fn keysend(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::SendKeysendRequest,
         submission: Option<Submission>,
     ) -> Result<v1::Payment, Error> {
@@ -167,7 +170,7 @@ impl Sending {
         let onion = routing::with_records(RecipientOnionFields::spontaneous_empty(), &request.custom_records)?;
         let transfer = Transfer::new(payment_hash.0, &onion, &route(params, amount_msat, budget));
         let job = Job::Send(transfer.with_preimage(preimage).within(request.route, false));
-        self.send(outgoing.submitted(submission), Start::Job { job, order: request.order }).await
+        self.send(permit, outgoing.submitted(submission), Start::Job { job, order: request.order }).await
     }
 
     /// If the database loses the key, a repetition still has the hash that the signers and the payee know.

@@ -15,8 +15,9 @@ use holdfast_requests::{
         outcomes::Outcomes,
         parse,
     },
-    gateways::{Subject, Submission, is_denial},
+    gateways::{Subject, Submission},
     restore::{MAY_BE_LOST, may_be_done},
+    spend::{Permit, is_denial},
 };
 use holdfast_routing::MAX_CLTV_DELTA;
 use lightning::{
@@ -49,6 +50,7 @@ impl Sending {
     /// Answers when the share or the wait has ended. The share goes on if the caller goes away.
     pub async fn send_to_route(
         self: &Arc<Self>,
+        permit: Permit,
         request: v1::SendToRouteRequest,
         submission: Submission,
     ) -> Result<v1::SubmitResponse, Error> {
@@ -63,7 +65,7 @@ impl Sending {
         let route = request.route.unwrap_or_default().encode_to_vec();
         let outgoing = Outgoing::new(row, &share.key, &[b"route", &id, &route], NO_BUDGET, wait)?;
         let (outgoing, over) = (outgoing.submitted(Some(submission)), self.outcomes.watch(ldk_id));
-        let begun = self.calls.spend_once(outgoing.key.clone(), move |asked| async move {
+        let begun = self.calls.spend_once(permit, outgoing.key.clone(), move |asked| async move {
             if matches!(asked, Asked::Before(_)) {
                 return Ok(());
             }

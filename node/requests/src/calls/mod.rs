@@ -38,6 +38,7 @@ use self::{
     idempotency::{Asked, Key, Turns},
     key_use::KeyUse,
 };
+use crate::spend::Permit;
 
 /// Everything that executes operators' requests must share one instance.
 pub struct Calls {
@@ -193,8 +194,7 @@ impl Calls {
 
     /// Waits until everything done so far is durable.
     pub fn committed(&self) -> impl Future<Output = Result<(), Error>> + Send + use<> {
-        let committed = self.queue.committed();
-        async { committed.await.then_some(()).ok_or_else(|| Error::unavailable("this replica no longer leads")) }
+        committed(&self.queue)
     }
 
     /// Runs `work` while no other call uses the key. The work continues even if the caller goes away.
@@ -209,6 +209,7 @@ impl Calls {
     /// Like [`Self::once`], for a request whose caller may refund, or spend again, after a refusal.
     pub async fn spend_once<T, F>(
         &self,
+        _: Permit,
         key: Option<Key>,
         work: impl FnOnce(Asked) -> F + Send + 'static,
     ) -> Result<T, Error>
@@ -259,6 +260,12 @@ impl Calls {
     pub async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
         KeyUse::read(&self.kv, &*self.reader, key).await
     }
+}
+
+/// See [`Calls::committed`].
+pub(crate) fn committed(queue: &CommitQueue) -> impl Future<Output = Result<(), Error>> + Send + use<> {
+    let committed = queue.committed();
+    async { committed.await.then_some(()).ok_or_else(|| Error::unavailable("this replica no longer leads")) }
 }
 
 /// Parses the field `order` of a request.

@@ -106,13 +106,3 @@ impl Gateways {
         self.change_budget(token, |it| it.resize(reservation, msat))?
     }
 }
-
-/// Whether the client will conclude from this error that its call pays nothing.
-pub fn is_denial(error: &Error) -> bool {
-    match error {
-        // Only the gateway hears this one, and may find that its call came in time.
-        Error::Refused { rule, .. } => rule != LATE,
-        Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => true,
-        Error::StaleTerm { .. } | Error::Unavailable { .. } | Error::Internal(_) => false,
-    }
-}

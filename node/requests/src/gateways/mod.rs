@@ -1,7 +1,7 @@
 //! The records that all gateways of a node share: what tokens have spent, which of them are revoked, which payments were
 //! denied, and how far each webhook has come. The node knows only the ids of tokens.
 //!
-//! Uses `commit`, `calls` and `restore`.
+//! Uses `commit`, `calls`, `restore` and `spend`.
 
 mod addresses;
 mod admission;
@@ -23,12 +23,7 @@ use holdfast_proto::{error::Error, node::v1};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Notify;
 
-pub use self::{
-    admission::{Submission, is_denial},
-    cursor::WebhookStatus,
-    denials::Subject,
-    fence::Spending,
-};
+pub use self::{admission::Submission, cursor::WebhookStatus, denials::Subject, fence::Spending};
 use self::{budget::Budget, cursor::Cursor, denials::Denials, fence::Fence};
 use crate::{
     calls::{Calls, idempotency::Turns, limits},

@@ -7,8 +7,11 @@ use std::{
 
 use holdfast_proto::{error::Error, node::v1};
 
-use super::{BUDGETS, Gateways, Subject, Submission, is_denial};
-use crate::calls::{key_use::KeyUse, pending::PendingSend};
+use super::{BUDGETS, Gateways, Subject, Submission};
+use crate::{
+    calls::{key_use::KeyUse, pending::PendingSend},
+    spend::is_denial,
+};
 
 impl Gateways {
     /// Runs `send` even if the caller goes away, and books its outcome. Before it begins a withdrawal, `send` must call

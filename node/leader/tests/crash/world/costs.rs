@@ -14,6 +14,7 @@ use holdfast_proto::{
     },
     scid,
 };
+use holdfast_requests::spend::Permit;
 use lightning::{
     ln::channelmanager::{PaymentId, RecipientOnionFields},
     types::payment::PaymentHash,
@@ -71,7 +72,7 @@ fn paying_an_invoice_costs_no_more_than_a_keysend() {
         ..Default::default()
     };
     let sending = world.ours.node.payments.sending.clone();
-    let call = world.begin_call(async move { sending.pay(request, None).await.unwrap() });
+    let call = world.begin_call(async move { sending.pay(Permit::for_test(), request, None).await.unwrap() });
     world.exchange_all();
     assert_eq!(world.ours.life().finish(call).unwrap().status(), v1::PaymentStatus::Succeeded);
     assert_eq!(world.take_costs(), Costs { commits: 3, with_manager: 3, sql_calls: 6, signer_calls: 4 });
@@ -193,7 +194,7 @@ impl World {
     fn begin_keysend(&mut self) -> JoinHandle<v1::Payment> {
         let sending = self.ours.node.payments.sending.clone();
         let request = v1::SendKeysendRequest { wait: Some(duration(Duration::from_secs(300))), ..self.request("lone") };
-        self.begin_call(async move { sending.keysend(request, None).await.unwrap() })
+        self.begin_call(async move { sending.keysend(Permit::for_test(), request, None).await.unwrap() })
     }
 
     /// Creates an invoice, and lets the first peer begin to pay it.

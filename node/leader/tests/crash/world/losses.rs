@@ -145,7 +145,7 @@ impl Run {
                 let request = v1::FenceRequest { subject: Some(Subject::PaymentId(hash.to_string())) };
                 return node.fence(request).await.map(|found| found.payment.map_or(Answer::NotFound, read));
             }
-            // A replica checks this before it passes a call on.
+            // The call would wait for the peers for some seconds.
             node.restore().admit()?;
             let request = v1::SubmitRequest { call, arrived: Some(node.gateways.now()), ..Default::default() };
             let v1::SubmitResponse { payment, refusal, .. } = node.submit(request).await?;

@@ -17,7 +17,7 @@ use holdfast_proto::{
     },
     signer::v1::{Payment as Ordered, order::What},
 };
-use holdfast_requests::calls::idempotency::fingerprint;
+use holdfast_requests::{calls::idempotency::fingerprint, spend::Permit};
 use lightning::{
     ln::msgs::BaseMessageHandler,
     types::payment::{PaymentHash, PaymentPreimage},
@@ -74,7 +74,8 @@ fn p2_the_record_shares_the_commit_of_the_first_attempt() {
     let mut world = World::with_payee();
     world.order_payment();
     let (payments, request, commits) = (world.ours.node.payments.clone(), world.request("first"), world.store.commits);
-    let call = world.around.bitcoind.runtime.spawn(async move { payments.sending.keysend(request, None).await });
+    let keysend = async move { payments.sending.keysend(Permit::for_test(), request, None).await };
+    let call = world.around.bitcoind.runtime.spawn(keysend);
     let began = Instant::now();
     while world.htlcs() == 0 {
         assert!(began.elapsed() < Duration::from_secs(30), "the attempt waits for a commit of the record");
@@ -100,8 +101,10 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
     let again = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
     let late = again.clone();
-    let (leader, repeated) =
-        (node.clone(), world.around.bitcoind.runtime.spawn(async move { onchain.send(again).await }));
+    let (leader, repeated) = (
+        node.clone(),
+        world.around.bitcoind.runtime.spawn(async move { onchain.send(Permit::for_test(), again).await }),
+    );
     let (listed, stored, answer) = world.call(async move {
         let progress = leader.next_progress().await;
         let listed = leader.onchain.withdrawals(false).await.unwrap().remove(0);
@@ -134,9 +137,9 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     assert_ne!(world.store.invoices.keys.lock().unwrap()["failed"].request, request);
     world.keep_withdrawal("waits");
     let (before, after) = world.call(async move {
-        let before = node.onchain.send(late.clone()).await;
+        let before = node.onchain.send(Permit::for_test(), late.clone()).await;
         node.onchain.prune_withdrawals().await.unwrap();
-        (before, node.onchain.send(late).await)
+        (before, node.onchain.send(Permit::for_test(), late).await)
     });
     assert_eq!(before, answer);
     assert!(matches!(&after, Err(Error::Refused { rule, .. }) if rule == "denied"), "{after:?}");
@@ -241,7 +244,8 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
     let mut world = World::with_payee();
     let (node, rows) = (world.ours.node.clone(), world.store.invoices.clone());
     let (payments, unordered) = (node.payments.clone(), world.request("shared"));
-    let payment = world.around.bitcoind.runtime.spawn(async move { payments.sending.keysend(unordered, None).await });
+    let keysend = async move { payments.sending.keysend(Permit::for_test(), unordered, None).await };
+    let payment = world.around.bitcoind.runtime.spawn(keysend);
     let began = Instant::now();
     while *rows.key_reads.lock().unwrap() == 0 {
         assert!(began.elapsed() < Duration::from_secs(30), "the payment has not looked up its key");
@@ -350,7 +354,7 @@ impl World {
         request: v1::SendKeysendRequest,
     ) -> (Result<v1::Payment, Error>, Option<PaymentStatus>) {
         let payments = self.ours.node.payments.clone();
-        (self.call(async move { payments.sending.keysend(request, None).await }), self.status())
+        (self.call(async move { payments.sending.keysend(Permit::for_test(), request, None).await }), self.status())
     }
 
     fn submit(&mut self, request: v1::SendKeysendRequest, arrived: v1::Moment) -> v1::SubmitResponse {

@@ -7,6 +7,7 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{Payout, order::What},
 };
+use holdfast_requests::spend::Permit;
 
 use super::{
     OURS, World,
@@ -27,7 +28,7 @@ fn p8_a_settled_withdrawal_is_neither_paid_nor_booked_again() {
     world.ours.keys.order(What::Payout(Payout { script_pubkey: script_pubkey.into_bytes(), amount_sat: 70_000 }));
     let node = world.ours.node.clone();
     let next = v1::SendCoinsRequest { amount_sat: Some(70_000), idempotency_key: "next".into(), utxos, ..request() };
-    world.witness(async move { node.onchain.send(next).await }).unwrap();
+    world.witness(async move { node.onchain.send(Permit::for_test(), next).await }).unwrap();
     world.quiesce();
     world.mine();
     let height = world.chain.lock().unwrap().height();

@@ -13,6 +13,7 @@ use holdfast_proto::{
     node::{duration, signed, v1},
     signer::v1::{Payment as Ordered, order::What},
 };
+use holdfast_requests::spend::Permit;
 use lightning::{
     blinded_path::payment::{
         BlindedPaymentPath, Bolt12RefundContext, PaymentConstraints, PaymentContext, UnauthenticatedReceiveTlvs,
@@ -183,7 +184,7 @@ fn p9_a_failed_payment_frees_the_cap_for_the_very_next_one() {
         ..world.request("")
     };
     let payments = world.ours.node.payments.clone();
-    world.call(async move { payments.sending.keysend(request, None).await }).unwrap();
+    world.call(async move { payments.sending.keysend(Permit::for_test(), request, None).await }).unwrap();
     world.drive();
     assert_eq!(world.store.invoices.sent(failing).map(|row| row.status), Some(Failed));
     world.hold_with_large_fee_limit(0);
@@ -266,7 +267,7 @@ impl World {
             ..Default::default()
         };
         let payments = self.ours.node.payments.clone();
-        self.call(async move { payments.sending.pay(request, None).await }).unwrap();
+        self.call(async move { payments.sending.pay(Permit::for_test(), request, None).await }).unwrap();
     }
 
     /// Ends when the replacement is committed, but not delivered.

@@ -8,9 +8,12 @@ use holdfast_proto::{
     error::Error,
     node::v1,
 };
-use holdfast_requests::calls::{
-    idempotency::{Key, fingerprint},
-    pending::{PendingSend, SendDetails},
+use holdfast_requests::{
+    calls::{
+        idempotency::{Key, fingerprint},
+        pending::{PendingSend, SendDetails},
+    },
+    spend::Permit,
 };
 
 use super::{
@@ -59,13 +62,11 @@ fn each_combination_of_stored_facts_has_its_answer() {
         }
     }
     let (onchain, keys) = (world.ours.node.onchain.clone(), cases.iter().map(|(key, _)| key.clone()));
-    let repeats =
-        keys.collect::<Vec<_>>().into_iter().map(move |idempotency_key| {
-            let onchain = onchain.clone();
-            async move {
-                onchain.send(v1::SendCoinsRequest { idempotency_key, send_when_approved: true, ..request() }).await
-            }
-        });
+    let repeats = keys.collect::<Vec<_>>().into_iter().map(move |idempotency_key| {
+        let onchain = onchain.clone();
+        let request = v1::SendCoinsRequest { idempotency_key, send_when_approved: true, ..request() };
+        async move { onchain.send(Permit::for_test(), request).await }
+    });
     let answers = world.witness(futures::future::join_all(repeats));
     for ((key, expected), answer) in cases.iter().zip(answers) {
         assert_eq!(kind(&answer, &first), *expected, "{key}: {answer:?}");

@@ -9,6 +9,7 @@ use holdfast_proto::{
     node::v1::{self, submit_request::Call},
     signer::v1::{OldCopies, Payout, order::What},
 };
+use holdfast_requests::spend::Permit;
 
 use super::World;
 use crate::{commits::Order, plan, signer::Heard};
@@ -178,7 +179,7 @@ fn a_bump_names_a_damaged_record_of_its_withdrawal() {
         node.payments.sending.accepted.kv.put(namespace, &txid, vec![0xff, 0, 0xff]);
         let record = format!("{namespace}/{txid} is damaged");
         let bump = v1::BumpTransactionRequest { txid, fee_rate_sat_per_vb: 20.0, ..Default::default() };
-        let answer = world.witness(async move { node.onchain.bump(bump).await });
+        let answer = world.witness(async move { node.onchain.bump(Permit::for_test(), bump).await });
         assert!(matches!(&answer, Err(Error::Internal(why)) if why.contains(&record)), "{answer:?}");
     }
 }
@@ -226,7 +227,7 @@ impl World {
     /// Calls today's leader, always under the same key.
     pub(super) fn withdrawal(&self) -> impl Future<Output = Result<v1::SendCoinsResponse, Error>> + Send + use<> {
         let node = self.ours.node.clone();
-        async move { node.onchain.send(request()).await }
+        async move { node.onchain.send(Permit::for_test(), request()).await }
     }
 
     /// Repeats the withdrawal as a gateway does.

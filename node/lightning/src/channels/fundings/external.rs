@@ -10,6 +10,7 @@ use holdfast_proto::{
     fundings::{FundingId, Proposal, check_signatures},
     node::v1,
 };
+use holdfast_requests::spend::Permit;
 use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface, channelmonitor::Balance};
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
 use tokio::{task::block_in_place, time::sleep};
@@ -35,7 +36,7 @@ impl Channels {
         Ok(v1::GetPendingFundingsResponse { fundings: pending.iter().map(|one| one.message(self.network)).collect() })
     }
 
-    pub async fn propose_funding(&self, request: v1::ProposeFundingRequest) -> Result<v1::Funding, Error> {
+    pub async fn propose_funding(&self, _: Permit, request: v1::ProposeFundingRequest) -> Result<v1::Funding, Error> {
         let (id, wrong) = (parse_id(&request.funding_id)?, |why: String| Error::misuse("psbt", why));
         let psbt = Psbt::deserialize(&request.psbt).map_err(|error| wrong(format!("is not a PSBT: {error}")))?;
         let proposal = Proposal::new(&psbt).map_err(wrong)?;
@@ -71,7 +72,7 @@ impl Channels {
         self.committed_funding(id).await
     }
 
-    pub async fn publish_funding(&self, request: v1::PublishFundingRequest) -> Result<v1::Funding, Error> {
+    pub async fn publish_funding(&self, _: Permit, request: v1::PublishFundingRequest) -> Result<v1::Funding, Error> {
         let (id, wrong) = (parse_id(&request.funding_id)?, |why: String| Error::misuse("transaction", why));
         let tx: Transaction = consensus::encode::deserialize_hex(&request.transaction)
             .map_err(|_| wrong("must be a transaction in hex".into()))?;

@@ -1,0 +1,194 @@
+//! The one place that can refuse a request that spends.
+//!
+//! A client refunds its customer after a refusal, so a refusal must mean that nothing has left and nothing can. The code
+//! for payments, withdrawals and fundings cannot know that. For example, the wallet of a restored database may lack the
+//! coins precisely because the request was paid. So its errors only *propose* a refusal, and [`Requests::spend`] decides:
+//!
+//! 1. It admits the request, unless the node is [held](crate::restore) or the request is in [quarantine](crate::quarantine).
+//! 2. It runs the work with a [`Permit`]. Each function that begins to spend for a caller takes one, and nothing else makes one.
+//! 3. If records may be lost, it turns a refusal into a [`MayBeDone`].
+//!
+//! A gateway's call also waits until its failure is [final](Restore::final_failure), and so do lookups and withdrawals that
+//! fail without a caller. An operator's failed Lightning payment does not wait.
+//!
+//! The work itself must [stop the other copies](crate::gateways::Gateways::deny) of a call that it declines, because only
+//! it holds the key's turn or the commit queue's mutex. `tests/answers.rs` has each answer for each caller.
+
+use std::sync::Arc;
+
+use holdfast_commit::queue::CommitQueue;
+use holdfast_proto::{
+    doubt::MayBeDone,
+    error::Error,
+    node::{LATE, v1},
+};
+
+use crate::{
+    calls::committed,
+    quarantine::{QUARANTINE, Quarantine, Suspect, trail::blamed},
+    restore::{DATABASE_BEHIND, GUARD_BEHIND, Restore, may_be_done},
+};
+
+/// Admits the requests whose result the caller books, and decides what the caller hears.
+pub struct Requests {
+    queue: Arc<CommitQueue>,
+    restore: Arc<Restore>,
+    quarantine: Arc<Quarantine>,
+}
+
+impl Requests {
+    pub fn new(queue: Arc<CommitQueue>, restore: Arc<Restore>, quarantine: Arc<Quarantine>) -> Self {
+        Self { queue, restore, quarantine }
+    }
+
+    /// Runs a request that spends. Its caller hears a refusal only if no lost record can have carried it out.
+    pub async fn spend<T, F>(&self, request: Suspect, work: impl FnOnce(Permit) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        // Each layer copies the future that it wraps, and so a debug build would overflow its stack.
+        let work = Box::pin(async move { work(Permit(())).await });
+        self.record(request, work).await.map_err(|error| self.restore.doubt_refusal(error))
+    }
+
+    /// Runs [`Self::spend`] for a gateway's `Submit`. A failure waits until it is final, and a refusal by a rule is part of
+    /// the answer.
+    pub async fn spend_for_gateway<F>(
+        &self,
+        request: Suspect,
+        work: impl FnOnce(Permit) -> F,
+    ) -> Result<v1::SubmitResponse, Error>
+    where
+        F: Future<Output = Result<v1::SubmitResponse, Error>>,
+    {
+        let submitted = move |permit| async move {
+            let outcome = work(permit).await.map_err(|error| self.restore.doubt_refusal(error));
+            if outcome.as_ref().map_or_else(is_denial, has_failed) {
+                self.restore.final_failure().await?;
+            }
+            match outcome {
+                Err(Error::Refused { rule, why: reason }) => {
+                    Ok(v1::SubmitResponse { refusal: Some(v1::SubmitRefusal { rule, reason }), ..Default::default() })
+                }
+                answer => answer,
+            }
+        };
+        self.spend(request, submitted).await
+    }
+
+    /// Runs a lookup of a request that spends. A client refunds after its "not found" too.
+    pub async fn look_up<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        let answer = match self.admit().await {
+            Ok(()) => work.await,
+            Err(error) => Err(error),
+        };
+        answer.map_err(|error| self.restore.doubt_refusal(error))
+    }
+
+    /// Runs a request whose result the caller books. An old copy of the database would do it a second time, so it refuses.
+    pub async fn record<T>(&self, request: Suspect, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
+        self.admit().await?;
+        self.quarantine.must_admit(&request)?;
+        blamed(request, work).await.inspect(|_| self.restore.changed())
+    }
+
+    /// Fails while the node is held, or still listens to its peers after a moment.
+    pub async fn admit(&self) -> Result<(), Error> {
+        let admitted = self.restore.admit_soon().await;
+        if self.restore.has_only_unknown_payment() {
+            // A deposed leader does not know the payments of the next one. It must send its caller there.
+            committed(&self.queue).await?;
+        }
+        admitted
+    }
+}
+
+/// Proves that [`Requests::spend`] has admitted the request, and will check its answer.
+pub struct Permit(());
+
+#[cfg(feature = "testing")]
+impl Permit {
+    /// For tests that call one part of the node directly.
+    pub fn for_test() -> Self {
+        Self(())
+    }
+}
+
+impl Restore {
+    /// Waits until a client may refund the failures that were [noted](Self::failed) so far.
+    ///
+    /// The signers must first record the database's progress, because an older copy of it could still pay. Their answer
+    /// may tell that this node is such a copy itself, so the hold is checked afterwards.
+    pub async fn final_failure(&self) -> Result<(), NotFinal> {
+        self.final_failure_with(async { Ok(()) }).await
+    }
+
+    /// Like [`Self::final_failure`], with a further `search` for lost payments, which may hold the node too.
+    pub async fn final_failure_with(&self, search: impl Future<Output = Result<(), Error>>) -> Result<(), NotFinal> {
+        self.failures_witnessed().await.map_err(NotFinal::Unconfirmed)?;
+        search.await.map_err(NotFinal::Unconfirmed)?;
+        self.admit().map_err(NotFinal::Held)
+    }
+
+    /// Turns a proposed refusal into a doubt if records may be lost. Only work that has no caller, and so no
+    /// [`Requests::spend`] around it, must call this itself.
+    ///
+    /// Signers that have lost records cannot tell whether the database has too, and they may learn of an old image
+    /// before the leader does. The node may also have become held during the work.
+    pub fn doubt_refusal(&self, error: Error) -> Error {
+        match error {
+            Error::Refused { rule, why } if rule == DATABASE_BEHIND => may_be_done(why),
+            Error::Refused { rule, why } if rule == GUARD_BEHIND => {
+                MayBeDone::new(rule, format!("the signers cannot tell whether this was carried out before: {why}"))
+                    .into()
+            }
+            // The request may have been committed before it crashed the node.
+            Error::Refused { rule, why } if rule == QUARANTINE => MayBeDone::new(rule, why).into(),
+            error if is_refusal(&error) => self.why_held().map_or(error, may_be_done),
+            error => error,
+        }
+    }
+}
+
+/// Why a client must not refund a failure yet. As an [`Error`], a hold becomes a [`MayBeDone`].
+#[derive(Debug)]
+pub enum NotFinal {
+    /// No signer has recorded the failure, or the search has failed.
+    Unconfirmed(Error),
+    /// The node is held, or still listens to its peers. This is the error of [`Restore::admit`].
+    Held(Error),
+}
+
+impl NotFinal {
+    /// Keeps a hold as a refusal. Only `Fence` answers so: it spends nothing, so its refusal says nothing about a payment.
+    pub fn into_refusal(self) -> Error {
+        let (Self::Unconfirmed(error) | Self::Held(error)) = self;
+        error
+    }
+}
+
+impl From<NotFinal> for Error {
+    fn from(why: NotFinal) -> Self {
+        match why {
+            NotFinal::Held(Self::Refused { why, .. }) => may_be_done(why),
+            NotFinal::Held(error) | NotFinal::Unconfirmed(error) => error,
+        }
+    }
+}
+
+/// Whether the client will conclude from this error that its call pays nothing.
+pub fn is_denial(error: &Error) -> bool {
+    // Only the gateway hears `LATE`, and may find that its call came in time.
+    is_refusal(error) && !matches!(error, Error::Refused { rule, .. } if rule == LATE)
+}
+
+fn is_refusal(error: &Error) -> bool {
+    match error {
+        Error::Refused { .. } | Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => true,
+        Error::StaleTerm { .. } | Error::Unavailable { .. } | Error::Internal(_) => false,
+    }
+}
+
+fn has_failed(answer: &v1::SubmitResponse) -> bool {
+    answer.failed_part.is_some() || answer.payment.as_ref().is_some_and(|it| it.status() == v1::PaymentStatus::Failed)
+}
