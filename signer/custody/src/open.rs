@@ -3,11 +3,10 @@
 use std::{path::Path, sync::Arc};
 
 use bitcoin::{Network, secp256k1::PublicKey};
-
 use holdfast_signer_harden::Allowed;
-#[cfg(feature = "aws")]
 use holdfast_signer_keys::{NodeIdentity, Seed, SeedIdentity, error::CustodyError};
 
+#[cfg(feature = "aws")]
 use super::aws::{
     kms,
     secrets_manager::{self, Missing},

@@ -10,11 +10,10 @@ use std::{
 };
 
 use bitcoin::{Network, secp256k1::SecretKey};
+use holdfast_signer_keys::{NodeIdentity, error::CustodyError, random, same_seed, secp};
 use serde::{Deserialize, Serialize};
 
 #[cfg(feature = "aws")]
-use holdfast_signer_keys::{NodeIdentity, error::CustodyError, random, same_seed, secp};
-
 use super::aws::secrets_manager;
 use super::{Custody, CustodyConfig, IdentityPlace, init_with_identity, open, pkcs11::throwaway};
 

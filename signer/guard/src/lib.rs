@@ -54,9 +54,6 @@ use std::{
 };
 
 use holdfast_proto::{error::Error, identity::Identity};
-use zeroize::Zeroizing;
-
-#[cfg(feature = "former-guard")]
 use holdfast_signer_rules::{
     archive::Section,
     bound::Bound,
@@ -66,7 +63,9 @@ use holdfast_signer_rules::{
     old_copy,
     spending::Books,
 };
+use zeroize::Zeroizing;
 
+#[cfg(feature = "former-guard")]
 pub use self::former::upgrade;
 use self::{
     archive::Filter,
