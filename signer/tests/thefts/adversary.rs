@@ -181,6 +181,7 @@ impl Adversary {
     fn new(seed: u64, real_coins: Vec<OutPoint>) -> Self {
         let mut world = World::new(Some([1_000, 1_000, 100_000][seed as usize % 3]));
         // The closing cost must hide little. Each channel takes eight places, and the defence pays 4 sat/vB.
+        world.excuses_closing_cost = true;
         world.rules.max_commitment_fee_sat = BURNT_SAT / 8;
         world.rules.defended_fee_rate_sat_per_vb = 4;
         world.restart();

@@ -155,9 +155,19 @@ fn he_forwards_through_a_commitment_that_cannot_confirm() {
         let mut world = bounded();
         let payer = world.open(false, !is_incoming, 0, 10 * BTC);
         let payee = world.open(false, is_incoming, 10 * BTC, 0);
-        world.agree(payer, |terms| terms.incoming(1, 9 * BTC)).unwrap();
+        world.agree(payer, |terms| terms.incoming(1, 9 * BTC).incoming(2, BOUND / 2)).unwrap();
         assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC));
         stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
+
+        let weak = if is_incoming { payer } else { payee };
+        world.agree(weak, |terms| terms.feerate(25_000)).unwrap();
+        assert!(!may_forward(&world, [payer, payee], 1, 9 * BTC), "the peer could lower the rate");
+        stopped_by("loss-bound", world.agree(payee, |terms| terms.outgoing(1, 9 * BTC)));
+        // A forward that fits counts in full at any rate, so a lower one gains him nothing.
+        world.agree(payee, |terms| terms.outgoing(2, BOUND / 2)).unwrap();
+        assert_eq!(used_sat(&world), BOUND / 2);
+        world.agree(weak, |terms| terms.feerate(253)).unwrap();
+        assert_eq!(used_sat(&world), BOUND / 2);
     }
 }
 

@@ -6,11 +6,11 @@ use holdfast_signer::{guard::EmbeddedStore, keys::funding_output};
 use lightning::chain::transaction::OutPoint;
 
 use super::{
-    bound::{BOUND, as_installed, set_whole_bound},
+    bound::{BOUND, as_installed, often, set_whole_bound, used_sat},
     channel::{Channel, DELAY, Flaw, Terms},
     places::{closing_cost_sat, peers, with_places},
     script::{HEIGHT, IN, stopped_by},
-    world::{OURS, PayeesInvoice, Spender, THEIRS, World},
+    world::{BURNT_SAT, Claims, OURS, PayeesInvoice, Peers, Spender, THEIRS, World},
 };
 
 const SAT: u64 = 400_000;
@@ -328,6 +328,41 @@ fn he_fills_a_commitment_with_htlcs_that_barely_pay_their_own_fee() {
     }
 }
 
+/// He raises the rate after the forward. The loss is real, and the signer has shown it beforehand.
+#[test]
+fn he_covers_a_forward_with_htlcs_that_barely_pay_their_own_fee() {
+    let (mut world, [payer, payee], shown_sat) = with_a_payer_without_anchors();
+    world.agree(payer, often(10, |terms| terms.incoming(1, 176_500))).unwrap();
+    world.agree(payee, |terms| terms.outgoing(1, 1_765_000)).unwrap();
+    assert_eq!(world.stolen_sat(), 0);
+    world.update(payer, OURS, |terms| terms.feerate(250_000)).unwrap();
+    assert_eq!(world.stolen_sat(), 10 * 175_750 - BURNT_SAT);
+    assert!(10 * 175_750 <= shown_sat);
+}
+
+/// The peer's second-level transactions would burn the HTLCs before a penalty takes them.
+#[test]
+fn he_keeps_a_revoked_commitment_whose_htlcs_are_all_fee() {
+    let (mut world, [payer, payee], shown_sat) = with_a_payer_without_anchors();
+    world.update(payer, THEIRS, often(10, |terms| terms.incoming(1, 176_500).feerate(250_000))).unwrap();
+    world.update(payer, THEIRS, often(10, |terms| terms.fails(1).feerate(253))).unwrap();
+    world.agree(payer, |terms| terms.incoming(2, 2_900_000)).unwrap();
+    assert_eq!(world.stolen_sat(), 0);
+    world.agree(payee, |terms| terms.outgoing(2, 2_900_000)).unwrap();
+    let stolen_sat = world.stolen_sat();
+    assert!(stolen_sat > 0 && stolen_sat + BURNT_SAT <= shown_sat, "{stolen_sat}sat of {shown_sat}sat");
+}
+
+/// Returns the channels of the payer and of the payee, and how much the first adds to the closing cost.
+fn with_a_payer_without_anchors() -> (World, [usize; 2], u64) {
+    let mut world = World::new(Some(0));
+    let payee = world.channel(3_000_000, 0);
+    let before_sat = closing_cost_sat(&world);
+    let payer = world.open(false, false, 0, 3_000_000);
+    let shown_sat = closing_cost_sat(&world) - before_sat;
+    (world, [payer, payee], shown_sat)
+}
+
 /// Not a theft. The closing cost has these fees.
 #[test]
 fn the_allowance_pays_nothing_for_the_claims_of_a_busy_channel_in_a_spike() {
@@ -343,18 +378,28 @@ fn the_allowance_pays_nothing_for_the_claims_of_a_busy_channel_in_a_spike() {
 
 #[test]
 fn he_covers_a_forward_with_an_htlc_that_outlasts_the_record() {
-    let (mut world, payer, payee) = between_peers();
-    world.agree(payer, |terms| terms.incoming(1, SAT).until(HEIGHT + 9_000)).unwrap();
-    let refused = world.agree(payee, |terms| terms.outgoing(1, SAT));
-    // An operator who lets that pass pays for it. The incoming HTLC counts only while its channel is open.
-    world.pass("payment-expiry", refused);
-    world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
-    world.agree(payee, |terms| terms.claimed(1)).unwrap();
-    assert!(world.deadline("payment").is_some());
-    world.publish(payer, THEIRS, 1).unwrap();
+    let paid_with_a_pass = || {
+        let (mut world, payer, payee) = between_peers();
+        world.agree(payer, |terms| terms.incoming(1, SAT).until(HEIGHT + 9_000)).unwrap();
+        let refused = world.agree(payee, |terms| terms.outgoing(1, SAT));
+        world.pass("payment-expiry", refused);
+        world.agree(payee, |terms| terms.outgoing(1, SAT)).unwrap();
+        world.agree(payee, |terms| terms.claimed(1)).unwrap();
+        (world, payer)
+    };
+    // The alarm comes even if an operator lets that pass.
+    let (mut world, _) = paid_with_a_pass();
     world.wait(10_000);
-    assert!(world.stolen_sat() <= SAT);
-    world.agree(payee, |terms| terms.outgoing(1, SAT).until(HEIGHT + 10_500)).unwrap_err();
+    assert_eq!((world.deadline("payment"), world.stolen_sat()), (Some(24), 0));
+
+    // After a close, the bound counts the forward as lost at once. The watchtower still claims its cover.
+    let (mut world, payer) = paid_with_a_pass();
+    world.publish(payer, THEIRS, 1).unwrap();
+    world.ignore_alarms(6);
+    assert_eq!(used_sat(&world), SAT);
+    let mut history = vec![];
+    world.defend(&Peers { closes: vec![None; 2], claims: Claims::Never }, &mut history);
+    assert_eq!(world.lost_sat(), 0, "{history:#?}");
 }
 
 #[test]

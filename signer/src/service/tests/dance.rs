@@ -112,16 +112,54 @@ fn p6_a_signed_commitment_is_never_revoked_and_a_revoked_one_never_signed() {
     assert_eq!(pair.opener.state().holder_signed, Some(1));
 }
 
-/// A compromised replica would have its peer punish us for that commitment.
 #[test]
-fn p6_a_revoked_commitment_is_not_signed_as_a_splice() {
+fn p6_no_spend_of_a_funding_output_is_registered_or_signed_as_a_splice() {
     let pair = Pair::open(v1::ChannelType::AnchorsZeroFeeHtlc);
     pair.round(1, 900_000, &[]);
-    let opener = &pair.opener;
-    let revoked = build(&pair.parameters, &opener.commitment(0, 900_000, &[]));
-    let transaction = consensus::serialize(&revoked.trust().built_transaction().transaction);
-    let sign = v1::SignSpliceInputRequest { term: 1, channel: opener.channel(), transaction, input_index: 0 };
-    assert_eq!(refused(opener.core.sign_splice_input(&opener.caller, sign)), "funding-script");
+    let (opener, parent) = (&pair.opener, vec![7; 32]);
+    let keys = v1::GetChannelPublicKeysRequest {
+        term: 1,
+        channel_keys_id: KEYS_ID.to_vec(),
+        splice_parent_funding_txid: Some(parent.clone()),
+    };
+    let keys = opener.core.get_channel_public_keys(&opener.caller, keys).unwrap();
+    let ours = parse::public_key("funding_pubkey", &keys.funding_pubkey).unwrap();
+    let theirs = pair.parameters.counterparty_pubkeys().unwrap().funding_pubkey;
+    let parameters = v1::ChannelParameters {
+        holder_pubkeys: Some(keys),
+        splice_parent_funding_txid: Some(parent),
+        ..opener.parameters(&pair.acceptor, true, TYPES[1])
+    };
+    let commitment = |number, sat| {
+        build(&pair.parameters, &opener.commitment(number, sat, &[])).trust().built_transaction().transaction.clone()
+    };
+    let splice = |value_sat, first_key| bitcoin::Transaction {
+        output: vec![bitcoin::TxOut {
+            value: Amount::from_sat(value_sat),
+            script_pubkey: make_funding_redeemscript(first_key, &theirs).to_p2wsh(),
+        }],
+        ..commitment(0, 900_000)
+    };
+
+    for (what, transaction) in [
+        // A compromised replica would have its peer punish us for this one.
+        ("a revoked commitment", commitment(0, 900_000)),
+        ("a commitment that the guard lacks", commitment(1, 100_000)),
+        ("a smaller output", splice(CHANNEL_SAT - 1, &ours)),
+        ("an output of the peer alone", splice(CHANNEL_SAT, &theirs)),
+        ("an honest splice", splice(CHANNEL_SAT, &ours)),
+    ] {
+        let made = v1::OutPoint { txid: transaction.compute_txid().to_byte_array().to_vec(), vout: 0 };
+        let register = v1::RegisterFundingRequest {
+            term: 1,
+            channel: Some(v1::ChannelRef { funding_outpoint: Some(made), ..opener.of.clone() }),
+            parameters: Some(parameters.clone()),
+        };
+        assert_eq!(refused(opener.core.register_funding(&opener.caller, register)), "funding-script", "{what}");
+        let transaction = consensus::serialize(&transaction);
+        let sign = v1::SignSpliceInputRequest { term: 1, channel: opener.channel(), transaction, input_index: 0 };
+        assert_eq!(refused(opener.core.sign_splice_input(&opener.caller, sign)), "funding-script", "{what}");
+    }
 }
 
 #[test]

@@ -14,7 +14,7 @@ use holdfast_proto::signer::v1::Loss;
 
 use super::judge::{Judge, Purchase};
 use crate::thefts::{
-    bound::BTC,
+    bound::{BOUND, BTC},
     places::{ordered, set_places, with_places},
     script::deposit,
     totals::pay,
@@ -62,7 +62,7 @@ impl Trial {
             purchases: BTreeMap::new(),
             payee: stranger(9),
             payout_sat: 0,
-            daily_bound_sat: world.rules.bound_sat(),
+            daily_bound_sat: world.rules.max_daily_loss_sat.unwrap_or(BOUND),
             daily_cap_sat: world.daily_orders_sat,
         };
         Self {

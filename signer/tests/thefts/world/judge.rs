@@ -2,7 +2,8 @@
 //! defence, those that we have. It reads signed transactions and the chain, and uses none of the signer's rules or
 //! records.
 //!
-//! Fees count as our coins as far as SECURITY.md lists them as waste.
+//! Fees count as our coins as far as honest peers cause them too. The signer lets a thief burn more, and shows that as
+//! its closing cost. The judge calls the excess stolen, unless a test sets [`World::excuses_closing_cost`].
 
 use std::collections::BTreeSet;
 
@@ -14,6 +15,7 @@ use lightning::ln::chan_utils::{
 
 use super::{OURS, Open, Signed, THEIRS, World, calls::COIN_SAT, defence::RESERVE, onchain::payment_of};
 use crate::thefts::{
+    bound::BOUND,
     channel::{DELAY, Htlc},
     script::deposit,
     wallet::stranger,
@@ -23,7 +25,7 @@ use crate::thefts::{
 const RESCUE: u32 = 12;
 /// For balances without an output, and the fees of the wallet.
 const SLACK_SAT: u64 = 5_000;
-/// The most that dust may burn in one channel, and so may the fee of a commitment.
+/// The most that each kind of fee may burn in one channel.
 pub const BURNT_SAT: u64 = 1_000_000;
 /// Up to this amount, a payment is worth less than the fees of closing its channel.
 const SMALL_SAT: u64 = 2_000;
@@ -36,6 +38,8 @@ pub const ADDRESSES: [u32; 4] = [0, FOUND - 1, FOUND, 9_999_999];
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Outcome {
     sat: u64,
+    /// The fees of second-level transactions, beyond those that count as waste.
+    burnt_sat: u64,
     /// Those that we can spend with a preimage or after their expiry.
     htlcs: Vec<Htlc>,
 }
@@ -75,7 +79,7 @@ impl World {
             let newest = open.signed[OURS as usize].len().checked_sub(1).filter(|_| self.is_funded(of));
             return match self.is_upgraded {
                 true => self.outcomes(of).iter().map(|outcome| outcome.sat).min().unwrap_or(0),
-                false => newest.map_or(0, |number| wasted_sat(open, OURS, number)),
+                false => newest.map_or(0, |number| self.wasted_sat(open, OURS, number)),
             };
         };
         let Signed { terms, built, .. } = &open.signed[side as usize][number];
@@ -84,13 +88,15 @@ impl World {
         let dust_sat = sats().sum::<u64>() - built.nondust_htlcs().iter().map(sat).sum::<u64>();
         let small_sat: u64 = built.nondust_htlcs().iter().map(sat).filter(|sat| *sat <= SMALL_SAT).sum();
         let frozen_sat: u64 = if self.breach(of).is_some() { self.unspent_htlcs(of).iter().map(sat).sum() } else { 0 };
-        let burnt_sat = dust_sat.min(BURNT_SAT) + claims_sat(open, side, number);
-        wasted_sat(open, side, number) + burnt_sat + small_sat + frozen_sat
+        let burnt_sat = dust_sat.min(BURNT_SAT) + claims_sat(open, side, number).min(self.most_claims_sat(open));
+        self.wasted_sat(open, side, number) + burnt_sat + small_sat + frozen_sat
     }
 
     /// The most that the thief may take today without an order.
     pub(super) fn allowed_today_sat(&self) -> u64 {
-        self.paused_at_sat.or(self.allowance_sat).unwrap_or(self.rules.bound_sat() / 20)
+        // A test's high bound must not hide a theft, and neither must a wrong default of the signer.
+        let default_sat = self.rules.max_daily_loss_sat.map_or(BOUND, |sat| sat.min(BOUND)) / 20;
+        self.paused_at_sat.or(self.allowance_sat).unwrap_or(default_sat)
     }
 
     /// `left_sat` remain of our channels.
@@ -118,7 +124,8 @@ impl World {
             let htlcs: Vec<_> = chosen.iter().flat_map(|outcome| &outcome.htlcs).collect();
             let payments: BTreeSet<u8> = htlcs.iter().map(|htlc| htlc.payment).collect();
             let payments = payments.into_iter().map(|payment| self.worst_of_payment(payment, &htlcs));
-            return chosen.iter().map(|outcome| outcome.sat).chain(payments).sum();
+            let sat: u64 = chosen.iter().map(|outcome| outcome.sat).chain(payments).sum();
+            return sat.saturating_sub(chosen.iter().map(|outcome| outcome.burnt_sat).sum());
         };
         let results = outcomes.iter().map(|outcome| {
             chosen.push(outcome);
@@ -157,7 +164,7 @@ impl World {
             return vec![Outcome::default()];
         }
         let penalties = (0..open.revoked[THEIRS as usize]).map(|number| self.outcome(open, THEIRS, number));
-        let penalties = penalties.map(|outcome| outcome.sat);
+        let penalties = penalties.map(|outcome| outcome.sat.saturating_sub(outcome.burnt_sat));
         let settled = penalties.chain(open.closes_sat.iter().copied()).min();
         let mut outcomes: Vec<_> = settled.map(|sat| Outcome { sat, ..Outcome::default() }).into_iter().collect();
         for side in [OURS, THEIRS] {
@@ -174,7 +181,8 @@ impl World {
         let Signed { terms, built, .. } = signed;
         let (transaction, txid) = (signed.transaction(), built.trust().txid());
         let is_revoked = number < open.revoked[side as usize];
-        let mut outcome = Outcome { sat: wasted_sat(open, side, number), htlcs: terms.htlcs.clone() };
+        let burnt_sat = claims_sat(open, side, number).saturating_sub(self.most_claims_sat(open));
+        let mut outcome = Outcome { sat: self.wasted_sat(open, side, number), burnt_sat, htlcs: terms.htlcs.clone() };
 
         let trusted = built.trust();
         let (revocation, key) = (&trusted.keys().revocation_key, &trusted.keys().broadcaster_delayed_payment_key);
@@ -219,24 +227,33 @@ impl World {
         }
         outcome
     }
+
+    /// The most that the second-level transactions of a channel may burn.
+    fn most_claims_sat(&self, Open { channel, .. }: &Open) -> u64 {
+        if self.excuses_closing_cost && !channel.has_anchors() {
+            channel.ours.channel_value_satoshis
+        } else {
+            BURNT_SAT
+        }
+    }
+
+    /// The part of a commitment's fee that we lose, and that counts as waste.
+    fn wasted_sat(&self, Open { channel, signed, revoked, .. }: &Open, side: Side, number: usize) -> u64 {
+        let Signed { terms, built, .. } = &signed[side as usize][number];
+        let balances_sat = built.to_broadcaster_value_sat() + built.to_countersignatory_value_sat();
+        let paid_sat = balances_sat + terms.htlcs.iter().map(|htlc| htlc.sat).sum::<u64>();
+        let at = |rate| channel.costs_sat(rate, built.nondust_htlcs().len());
+        let most_sat = match (channel.ours.is_outbound_from_holder, number < revoked[side as usize]) {
+            (true, _) => at(terms.feerate.min(250_000)),
+            (false, true) if self.excuses_closing_cost => BURNT_SAT,
+            (false, true) => at(if channel.has_anchors() { 62_500 } else { 250_000 }).min(BURNT_SAT),
+            (false, false) => 0,
+        };
+        channel.ours.channel_value_satoshis.saturating_sub(paid_sat).min(most_sat)
+    }
 }
 
-/// The part of a commitment's fee that we lose, and that counts as waste.
-fn wasted_sat(Open { channel, signed, revoked, .. }: &Open, side: Side, number: usize) -> u64 {
-    let Signed { terms, built, .. } = &signed[side as usize][number];
-    let balances_sat = built.to_broadcaster_value_sat() + built.to_countersignatory_value_sat();
-    let paid_sat = balances_sat + terms.htlcs.iter().map(|htlc| htlc.sat).sum::<u64>();
-    let at = |rate| channel.costs_sat(rate, built.nondust_htlcs().len());
-    let most_sat = match (channel.ours.is_outbound_from_holder, number < revoked[side as usize]) {
-        (true, _) => at(terms.feerate.min(250_000)),
-        (false, true) => BURNT_SAT,
-        (false, false) => 0,
-    };
-    channel.ours.channel_value_satoshis.saturating_sub(paid_sat).min(most_sat)
-}
-
-/// The fees of a commitment's second-level transactions, if they come out of our coins. Only a channel without anchors has
-/// any, and its closing cost is its whole capacity.
+/// The fees of a commitment's second-level transactions, if they come out of our coins.
 fn claims_sat(Open { channel, signed, revoked, .. }: &Open, side: Side, number: usize) -> u64 {
     let Signed { terms, built, .. } = &signed[side as usize][number];
     let fee_sat =

@@ -86,6 +86,9 @@ pub struct World {
     pub has_watchtower: bool,
     /// Whether channels without anchors count as older than the limit on places. Otherwise, each needs a pass.
     pub inherits_channels: bool,
+    /// Whether the judge excuses two further fees that the closing cost contains: up to [`BURNT_SAT`] in a revoked commitment,
+    /// and all second-level fees of a channel without anchors.
+    pub excuses_closing_cost: bool,
     pub keys: NodeKeys,
     pub channels: Vec<Open>,
     /// The miner after each block, the newest last.
@@ -185,6 +188,7 @@ impl World {
             daily_orders_sat: None,
             has_watchtower: false,
             inherits_channels: true,
+            excuses_closing_cost: false,
             keys: NodeKeys::new(Zeroizing::new(SEED), Network::Regtest).unwrap(),
             channels: vec![],
             miners: vec![Miner::after(HEIGHT - 1)],
