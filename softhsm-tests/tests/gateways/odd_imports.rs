@@ -7,9 +7,11 @@ use holdfast_local::Deployment;
 use holdfast_proto::{Message, node::v1};
 use holdfast_softhsm_tests::{
     Scene,
-    rest::{Rest, number, until_state},
+    rest::{Rest, number, text, until_state},
 };
 use serde_json::{Value, json};
+
+use super::tracking::hash;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Result<()> {
@@ -95,6 +97,9 @@ async fn amp_payments_are_streamed_in_order_and_an_odd_invoice_is_named() -> Res
         let own = ours.ok("POST /v1/invoices", json!({ "value": 5 })).await?;
         let pay = json!({ "invoice": own["payment_request"], "allow_internal": true });
         ours.ok("POST /holdfast/v1/payments/invoice", pay).await?;
+        // A payment gets its index with its receipt, for which a lookup waits.
+        let lookup = format!("/v1/invoice/{}", hash(text(&own["payment_request"])));
+        assert_eq!(ours.get(&lookup).await?["state"], "SETTLED");
         add_to_lnd(vec![record((add_index, fields))]).await?;
         import(&[])?;
         for expected in [number(&own["add_index"]), add_index.into()] {

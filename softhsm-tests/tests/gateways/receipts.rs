@@ -160,7 +160,8 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     assert_eq!(shop.next_paid().await?, other.payment_hash);
     let index = only_one_after(0, &other.payment_hash).await?;
     assert_eq!(shown_as_paid(&rest, &late).await?, [false; 7]);
-    let trusting = scene.start_gateway("trusting", "").await?;
+    // While an upgraded node switches to receipts, some of its gateways still lack the setting.
+    let trusting = scene.start_gateway("trusting", "receipts = false").await?;
     let without_receipts = Rest::with_role(&trusting, "read", &[])?;
     assert_eq!(without_receipts.get(&format!("/v1/invoice/{late}")).await?["state"], "OPEN");
     let is_counted = async || Ok(Probe::when(gateway.metric("receipts_overdue").await? == 1.0, (), String::new));
@@ -221,7 +222,7 @@ async fn start(scene: &Scene) -> Result<(Gateway, mpsc::UnboundedReceiver<String
     let file = scene.folder().join("shop.secret");
     fs::write(&file, format!("whsec_{}", "A".repeat(32)))?;
     fs::set_permissions(&file, Permissions::from_mode(0o600))?;
-    let gateway = scene.start_gateway("gateway", &format!("receipts = true\n{table}")).await?;
+    let gateway = scene.start_gateway("gateway", &table).await?;
     let delivers = async || {
         let log = fs::read_to_string(gateway.process().log())?;
         Ok(Probe::when(log.contains("delivering events"), (), || log.clone()))

@@ -360,12 +360,17 @@ async fn p6_each_scope_hears_of_its_lost_deposits_once_they_are_assigned() -> Re
     scene.start_replicas().await?;
     scene.synced().await?;
     scene.ok(&["database", "accept-loss", "--yes"]);
+    // The restored payment gets its index and its event with its receipt.
+    let has_index = async || {
+        let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap_or(0);
+        Ok(Probe::when(index > 0, index, || "it has none".into()))
+    };
+    let index = scene.wait_for("the restored payment's index", PROMPT, has_index).await?;
     // Both programs are past the events that the restore has written.
     let route = "GET /holdfast/v1/events?topics=EVENT_TOPIC_PAYMENT&topics=EVENT_TOPIC_DEPOSIT";
     let route = format!("{route}&after={}", events(&scene).await?.last().unwrap());
     let mut shop_events = shop.open(&route, Value::Null).await?;
     let mut mint_events = mint.open(&route, Value::Null).await?;
-    let index = scene.payments().await?.iter().map(|it| it.settle_sequence).max().unwrap();
 
     let assign = |scope: &str, what: &[&str]| {
         let assigned = scene.ok(&[&["database", "assign", "--scope", scope], what].concat());

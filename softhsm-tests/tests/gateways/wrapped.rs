@@ -17,8 +17,7 @@ async fn a_wrapped_invoice_of_our_own_is_refused_only_with_receipts() -> Result<
     const AMOUNT_MSAT: u64 = 5_000_000;
     const WHY: &str = "has the hash of an invoice of this node";
 
-    let scene =
-        Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).receipts().durable(false)).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&["alice"]).durable(false)).await?;
     let service = scene.alice();
     scene.fund_all(3, Amount::from_sat(5_000_000)).await?;
     scene.open_channel_to(service, 2_000_000).await?;

@@ -39,7 +39,7 @@ pub struct Paying(oneshot::Receiver<Result<Outcome>>);
 
 /// Starts a deployment with these `ldk-node`s. It has the protections of a new node, and a daily allowance of 0.
 pub async fn scene(counterparties: &[&str]) -> Result<Scene> {
-    Scene::start(builder(counterparties).receipts().admin_gateways()).await
+    Scene::start(builder(counterparties).admin_gateways()).await
 }
 
 pub fn builder(counterparties: &[&str]) -> holdfast_local::Builder {

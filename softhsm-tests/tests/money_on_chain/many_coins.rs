@@ -78,7 +78,7 @@ async fn p4_a_thousand_payees_of_a_spreadsheet_are_paid_at_the_quoted_fee() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_withdrawal_that_exceeds_the_fee_budget_goes_out_in_the_parts_that_its_refusal_names() -> Result<()> {
-    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false).receipts()).await?;
+    let scene = Scene::start(Deployment::builder().replicas(1).counterparties(&[]).durable(false)).await?;
     deposit_many(&scene, 75, 1_000_000).await?;
     let gateway = scene.start_gateway("gateway", "").await?;
     let client = Rest::with_role(&gateway, "spend", &[])?;

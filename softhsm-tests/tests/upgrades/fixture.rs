@@ -40,10 +40,12 @@ pub fn file(commit: &str, extension: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("tests/upgrades/fixtures/{commit}.{extension}"))
 }
 
-/// The deployment that writes or opens the fixture with this name. It is the standard node, whatever the fixture's node lacked.
+/// The deployment that writes or opens the fixture with this name. It has today's limits, whatever the fixture's node lacked.
 pub async fn install(programs: Programs, name: &str) -> Scene {
     let builder = Deployment::builder().replicas(1).counterparties(&["alice"]).custody(Custody::File).admin_gateways();
     let builder = builder.without_anchors(if name.ends_with("-unprotected") { &["alice"] } else { &[] });
+    // An upgrade does not switch receipts on, because old payments would show as unpaid.
+    let builder = builder.without_receipts();
     // The fixture's events must not expire.
     let builder = builder.durable(false).default_allowance().node_tables("[events]\nkeep_days = 36500\n");
     Scene::install(builder, programs).await.unwrap()

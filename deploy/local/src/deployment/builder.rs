@@ -199,9 +199,14 @@ impl Builder {
         self.settings(&format!("signer.rules.max_daily_loss_sat = {max_daily_loss_sat}"))
     }
 
-    /// The gateways report a payment as paid only with the signers' receipt.
+    /// Asks for receipts even from the `holdfast init` of version 0.8. Today's writes them by itself.
     pub fn receipts(self) -> Self {
         self.settings("gateway.receipts = true")
+    }
+
+    /// The gateways believe the replicas, as on a node that was upgraded or adopted. Only for tests of such a node.
+    pub fn without_receipts(self) -> Self {
+        self.settings("gateway.receipts = false")
     }
 
     /// The gateways get the role `admin` in place of `spend`, so that their clients can manage channels.

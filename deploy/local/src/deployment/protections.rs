@@ -58,13 +58,13 @@ impl Protections {
     }
 
     fn from_init(settings: &[String], cli: &Path, folder: &Path, bitcoind: &Bitcoind) -> Result<Self> {
-        // Without a cap, `init` lets the gateways only receive. A test asks for receipts with `Builder::receipts`.
+        // Without a cap, `init` lets the gateways only receive.
         // The tests of upgrades run the `init` of version 0.8, which needs `version`.
         let description = format!(
             "version = 2\nnetwork = 'regtest'\noperators = ['operator']\n\
              signers = ['localhost']\nreplicas = ['localhost']\ngateways = ['localhost']\n\
              node.bitcoind = [{{ url = '{}', cookie_file = {} }}]\n\
-             signer.daily_orders_sat.{GATEWAY} = {CAP_SAT}\ngateway.receipts = false\n",
+             signer.daily_orders_sat.{GATEWAY} = {CAP_SAT}\n",
             bitcoind.url(),
             quoted(&bitcoind.cookie_file()),
         );

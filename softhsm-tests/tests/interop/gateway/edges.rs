@@ -62,7 +62,7 @@ const DIFFERENCES: &[(&[&str], &str)] = &[
 async fn lnd_and_the_gateway_obey_fields_alike() -> Result<()> {
     Kind::Lnd.program()?;
     // A payment in a circle borrows the allowance.
-    let scene = Scene::start(builder(&[]).receipts().admin_gateways().default_allowance()).await?;
+    let scene = Scene::start(builder(&[]).admin_gateways().default_allowance()).await?;
     let peer = Kind::Lnd.create(&scene, "peer").await?;
     let stage = &Stage::with(Kind::Lnd, scene, peer).await?;
     let gateway = stage.start_gateway("gateway", "").await?;
