@@ -127,6 +127,10 @@ impl Receiving {
         if !hash.is_empty() && payment.direction() != PaymentDirection::Outbound {
             same_hash(&hash, &payment.payment_hash)?;
         }
+        // LND's clients do not repeat this call.
+        if method == "SettleInvoice" {
+            self.await_receipt(node, &payment).await?;
+        }
         self.confirm_payments(node, direction, slice::from_mut(&mut payment)).await?;
         // Clients take this call's success for the payment's.
         if method == "SettleInvoice" && self.needs_receipts() && payment.status() != PaymentStatus::Succeeded {

@@ -22,6 +22,8 @@ use crate::feed::Entry;
 
 /// A receipt comes one round trip to the peer after the node's claim. Answers and later events wait this long for it.
 const USUAL_DELAY: Duration = Duration::from_secs(3);
+/// After a failover, the peer has to reconnect first (P10).
+const FAILOVER_DELAY: Duration = Duration::from_secs(15);
 const FIRST_RETRY: Duration = Duration::from_millis(10);
 const LONGEST_RETRY: Duration = Duration::from_secs(1);
 const REMEMBERED: usize = 100_000;
@@ -96,6 +98,21 @@ impl Known {
 impl Receiving {
     /// One verdict for each item. An item that claims nothing is true, and so is any if the gateway needs no receipts.
     pub async fn judge(&self, node: &Node, claims: &[Option<Claim>]) -> Result<Vec<Verdict>, Status> {
+        self.judge_within(USUAL_DELAY, node, claims).await
+    }
+
+    /// Waits for the receipt of a payment that a client has just settled, even through a failover.
+    pub(super) async fn await_receipt(&self, node: &Node, payment: &v1::Payment) -> Result<(), Status> {
+        self.judge_within(FAILOVER_DELAY, node, &[Claim::of_payment(payment)]).await.map(drop)
+    }
+
+    /// The `delay` of each receipt counts from the gateway's first question for it.
+    async fn judge_within(
+        &self,
+        delay: Duration,
+        node: &Node,
+        claims: &[Option<Claim>],
+    ) -> Result<Vec<Verdict>, Status> {
         let Some(receipts) = &self.receipts else { return Ok(vec![Verdict::True; claims.len()]) };
         loop {
             if !receipts.stale(claims).is_empty() {
@@ -105,7 +122,7 @@ impl Receiving {
                     receipts.ask(node, &self.pins, hashes).await?;
                 }
             }
-            if let Some(verdicts) = receipts.verdicts(claims) {
+            if let Some(verdicts) = receipts.verdicts(claims, delay) {
                 return Ok(verdicts);
             }
             sleep(FIRST_RETRY).await;
@@ -121,12 +138,12 @@ impl Receipts {
     }
 
     /// `None` while a receipt is worth waiting for.
-    fn verdicts(&self, claims: &[Option<Claim>]) -> Option<Vec<Verdict>> {
+    fn verdicts(&self, claims: &[Option<Claim>], delay: Duration) -> Option<Vec<Verdict>> {
         let all = self.known();
         let verdict = |claim: &Claim| {
             let known = all.get(&claim.hash)?;
             let verdict = known.verdict(claim);
-            (verdict != Verdict::Awaited || known.first_asked.elapsed() >= USUAL_DELAY).then_some(verdict)
+            (verdict != Verdict::Awaited || known.first_asked.elapsed() >= delay).then_some(verdict)
         };
         claims.iter().map(|claim| claim.as_ref().map_or(Some(Verdict::True), verdict)).collect()
     }
