@@ -27,7 +27,6 @@ CREATE OR REPLACE FUNCTION holdfast.commit_batch(
 ) LANGUAGE plpgsql AS $$
 DECLARE
     missing bytea;
-    effect jsonb;
 BEGIN
     SELECT l.term INTO newest_term FROM holdfast.leadership l WHERE l.term = p_term FOR SHARE;
     IF NOT FOUND THEN
@@ -102,37 +101,70 @@ BEGIN
     END IF;
 
     IF p_effects IS NOT NULL THEN
-        FOR effect IN SELECT * FROM jsonb_array_elements(p_effects) LOOP
-            PERFORM holdfast.apply_effect(effect);
-        END LOOP;
+        PERFORM holdfast.apply_effects(p_effects);
     END IF;
     verdict := 'committed';
 END
 $$;
 COMMENT ON FUNCTION holdfast.commit_batch IS 'Writes one batch whole, if p_term is the newest term and p_sequence follows the last batch.';
 
+-- Preparing a statement's checks, indexes and triggers costs Postgres more than writing a row. So consecutive effects on
+-- payments, keys and parts form a *round*, which has one statement for each of those tables. The result must be that of
+-- applying them one by one. So a new round begins where a payment's row could depend on an earlier effect of this one.
+CREATE OR REPLACE FUNCTION holdfast.apply_effects(effects jsonb) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    -- Each payment is compared with all ids of its round.
+    longest_round CONSTANT integer := 100;
+    e jsonb;
+    id bytea;
+    is_barrier boolean;
+    change holdfast.payments;
+    ids bytea[];
+    changes holdfast.payments[];
+    keys holdfast.payment_keys[];
+    parts holdfast.payment_parts[];
+BEGIN
+    FOR e IN SELECT * FROM jsonb_array_elements(effects) LOOP
+        id := (e->>'payment_id')::bytea;
+        is_barrier := CASE e->>'effect'
+            -- A payment to an offer gets its scope from the offer's key, which has another id.
+            WHEN 'payment' THEN id = ANY (ids) OR e->>'kind' = 'offer'
+            WHEN 'payment-key' THEN false
+            WHEN 'payment-part' THEN false
+            ELSE true END;
+        IF ids IS NOT NULL AND (is_barrier OR cardinality(ids) = longest_round) THEN
+            PERFORM holdfast.apply_round(changes, keys, parts);
+            ids := NULL;
+            changes := NULL;
+            keys := NULL;
+            parts := NULL;
+        END IF;
+
+        CASE e->>'effect'
+        WHEN 'payment' THEN
+            change := jsonb_populate_record(NULL::holdfast.payments, e);
+            IF change.offer IS NULL AND e->>'offer_id' IS NOT NULL THEN
+                change.offer := (SELECT o.offer FROM holdfast.offers o WHERE o.offer_id = (e->>'offer_id')::bytea);
+            END IF;
+            changes := changes || change;
+        WHEN 'payment-key' THEN
+            keys := keys || jsonb_populate_record(NULL::holdfast.payment_keys, e);
+        WHEN 'payment-part' THEN
+            parts := parts || jsonb_populate_record(NULL::holdfast.payment_parts, e);
+        ELSE
+            PERFORM holdfast.apply_effect(e);
+            CONTINUE;
+        END CASE;
+        ids := ids || id;
+    END LOOP;
+    PERFORM holdfast.apply_round(changes, keys, parts);
+END
+$$;
+COMMENT ON FUNCTION holdfast.apply_effects IS 'Writes the effects of a batch as if one after the other; part of commit_batch.';
+
 CREATE OR REPLACE FUNCTION holdfast.apply_effect(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     CASE e->>'effect'
-    WHEN 'payment' THEN
-        PERFORM holdfast.apply_payment(e);
-    WHEN 'payment-part' THEN
-        INSERT INTO holdfast.payment_parts
-            (part_id, payment_id, direction, outcome, channel, hops, amount_msat, fee_msat, held_ms, failure,
-             failed_channel)
-        VALUES ((e->>'part_id')::bytea, (e->>'payment_id')::bytea, e->>'direction', e->>'outcome', e->>'channel',
-                e->'hops', (e->>'amount_msat')::bigint, (e->>'fee_msat')::bigint, (e->>'held_ms')::bigint, e->>'failure',
-                e->>'failed_channel')
-        ON CONFLICT DO NOTHING;
-    WHEN 'payment-key' THEN
-        INSERT INTO holdfast.payment_keys AS k (key, request, payment_id)
-        VALUES (e->>'key', (e->>'request')::bytea, (e->>'payment_id')::bytea)
-        ON CONFLICT (key) DO UPDATE SET key = k.key
-            WHERE (k.request, k.payment_id) = (EXCLUDED.request, EXCLUDED.payment_id);
-        IF NOT FOUND THEN
-            -- Nothing of this batch is written, so nothing of it leaves the replica either.
-            RAISE EXCEPTION 'the idempotency key of another payment was used again';
-        END IF;
     WHEN 'key-released' THEN
         DELETE FROM holdfast.payment_keys WHERE key = e->>'key';
     WHEN 'offer-created' THEN
@@ -185,7 +217,7 @@ BEGIN
     END CASE;
 END
 $$;
-COMMENT ON FUNCTION holdfast.apply_effect IS 'Writes one effect; part of commit_batch.';
+COMMENT ON FUNCTION holdfast.apply_effect IS 'Writes one effect that belongs to no round; part of apply_effects.';
 
 CREATE OR REPLACE FUNCTION holdfast.lock_out_batches() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE

@@ -47,32 +47,38 @@ COMMENT ON FUNCTION holdfast.book IS 'Adds an entry to the ledger, unless its am
 
 CREATE OR REPLACE FUNCTION holdfast.book_part() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
-    payment text := encode(NEW.payment_id, 'hex');
-    account text;
+    received bytea[];
 BEGIN
-    -- An outbound part names its channel by a short id. The leader records whose each one is.
-    IF NEW.direction = 'outbound' THEN
-        SELECT encode(k.value, 'hex') INTO account FROM holdfast.kv k
-            WHERE k.primary_namespace = 'ledger-short-ids' AND k.secondary_namespace = '' AND k.key = NEW.channel;
-    END IF;
-    account := 'channel:' || COALESCE(account, NEW.channel, 'unknown');
-    IF NEW.direction = 'outbound' THEN
-        PERFORM holdfast.book('sent', account, 'outside', NEW.amount_msat, payment);
-        PERFORM holdfast.book('routing-fee', account, 'outside', NEW.fee_msat, payment);
-        RETURN NULL;
-    END IF;
-    PERFORM holdfast.book('received', 'outside', account, NEW.amount_msat, payment);
-    INSERT INTO holdfast.paid_twice
+    INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, reversal)
+    SELECT entry.kind, entry.from_account, entry.to_account, entry.amount_msat, encode(part.payment_id, 'hex'), false
+    FROM new_parts part,
+        -- An outbound part names its channel by a short id. The leader records whose each one is.
+        concat('channel:', COALESCE(
+            (SELECT encode(k.value, 'hex') FROM holdfast.kv k WHERE part.direction = 'outbound'
+                AND k.primary_namespace = 'ledger-short-ids' AND k.secondary_namespace = '' AND k.key = part.channel),
+            part.channel, 'unknown')) AS account,
+        LATERAL (VALUES
+            (1, 'outbound', 'sent', account, 'outside', part.amount_msat),
+            (2, 'outbound', 'routing-fee', account, 'outside', part.fee_msat),
+            (3, 'inbound', 'received', 'outside', account, part.amount_msat)
+        ) AS entry (place, direction, kind, from_account, to_account, amount_msat)
+    WHERE part.outcome = 'succeeded' AND entry.direction = part.direction AND entry.amount_msat <> 0
+    ORDER BY part.sequence, entry.place;
+
+    received := ARRAY(SELECT payment_id FROM new_parts WHERE direction = 'inbound' AND outcome = 'succeeded');
+    IF cardinality(received) > 0 THEN
+        INSERT INTO holdfast.paid_twice
         SELECT p.payment_id, p.amount_msat, parts.msat FROM holdfast.payments p,
-            (SELECT sum(t.amount_msat) AS msat FROM holdfast.payment_parts t
-             WHERE t.payment_id = NEW.payment_id AND t.direction = 'inbound' AND t.outcome = 'succeeded') AS parts
-        WHERE p.payment_id = NEW.payment_id AND p.direction = 'inbound' AND parts.msat > p.amount_msat
+            LATERAL (SELECT sum(t.amount_msat) AS msat FROM holdfast.payment_parts t
+                WHERE t.payment_id = p.payment_id AND t.direction = 'inbound' AND t.outcome = 'succeeded') AS parts
+        WHERE p.payment_id = ANY (received) AND p.direction = 'inbound' AND parts.msat > p.amount_msat
         ON CONFLICT (payment_hash) DO UPDATE SET received_msat = EXCLUDED.received_msat;
+    END IF;
     RETURN NULL;
 END
 $$;
-CREATE OR REPLACE TRIGGER book_part AFTER INSERT ON holdfast.payment_parts
-    FOR EACH ROW WHEN (NEW.outcome = 'succeeded') EXECUTE FUNCTION holdfast.book_part();
+CREATE OR REPLACE TRIGGER book_part AFTER INSERT ON holdfast.payment_parts REFERENCING NEW TABLE AS new_parts
+    FOR EACH STATEMENT EXECUTE FUNCTION holdfast.book_part();
 
 CREATE OR REPLACE FUNCTION holdfast.book_forward() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE

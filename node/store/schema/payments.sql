@@ -1,38 +1,61 @@
 -- Our own Lightning payments, and forwards. A payment has one row, which shows its newest attempt. When another attempt
 -- begins, the idempotency keys of the failed one keep a copy of the row.
 
-CREATE OR REPLACE FUNCTION holdfast.apply_payment(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
+-- No payment id may occur twice. Rows, numbers and events follow the order of the array.
+--
+-- Each statement that searches also names the ids, so that a plan from the time of an empty table reads only their rows.
+CREATE OR REPLACE FUNCTION holdfast.apply_payments(changes holdfast.payments[]) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
-    id bytea := (e->>'payment_id')::bytea;
+    change holdfast.payments;
+    -- The ids of those changes that need each of the further statements.
+    begun bytea[];
+    detailed bytea[];
+    failed bytea[];
+    ended record;
 BEGIN
-    -- A new attempt with the hash of a failed payment may pay somebody else, so it inherits the label only if it pays the
-    -- same invoice. Only the beginning of an attempt and a success have an amount. An internal payment is both, and has an
-    -- invoice. The trigger `keep_failed_attempt` gives the old row to its keys.
-    IF e->>'direction' = 'outbound' AND e->>'amount_msat' IS NOT NULL
-        AND (e->>'status' <> 'succeeded' OR e->>'invoice' IS NOT NULL)
-    THEN
-        UPDATE holdfast.payments p SET
-            kind = e->>'kind', invoice = e->>'invoice', metadata = (e->>'metadata')::bytea,
-            label = CASE WHEN lower(p.invoice) = lower(e->>'invoice') THEN p.label END
-        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'failed';
+    FOREACH change IN ARRAY changes LOOP
+        IF change.direction = 'outbound' AND (change.status <> 'succeeded' OR change.invoice IS NOT NULL) THEN
+            begun := begun || change.payment_id;
+        END IF;
+        IF num_nonnulls(change.sealed_preimage, change.custom_records, change.heights) > 0 THEN
+            detailed := detailed || change.payment_id;
+        END IF;
+        IF change.direction = 'outbound' AND change.status = 'failed' THEN
+            failed := failed || change.payment_id;
+        END IF;
+    END LOOP;
+
+    IF begun IS NOT NULL THEN
+        FOR ended IN SELECT p.payment_id, p.status FROM holdfast.payments p
+            WHERE p.payment_id = ANY (begun) AND p.direction = 'outbound' AND p.status IN ('succeeded', 'failed')
+        LOOP
+            SELECT * INTO change FROM unnest(changes) AS c WHERE c.payment_id = ended.payment_id;
+            IF ended.status = 'succeeded' AND change.status = 'pending' THEN
+                -- Nothing of this batch is written, so nothing of it leaves the replica either.
+                RAISE EXCEPTION 'a payment that succeeded was begun again';
+            END IF;
+            -- A new attempt with the hash of a failed payment may pay somebody else, so it inherits the label only if it
+            -- pays the same invoice. Only the beginning of an attempt and a success have an amount. An internal payment is
+            -- both, and has an invoice. The trigger `keep_failed_attempt` gives the old row to its keys.
+            IF ended.status = 'failed' AND change.amount_msat IS NOT NULL THEN
+                UPDATE holdfast.payments p SET
+                    kind = change.kind, invoice = change.invoice, metadata = change.metadata,
+                    label = CASE WHEN lower(p.invoice) = lower(change.invoice) THEN p.label END
+                WHERE p.payment_id = change.payment_id AND p.direction = 'outbound';
+            END IF;
+        END LOOP;
     END IF;
-    IF e->>'direction' = 'outbound' AND e->>'status' = 'pending' AND EXISTS (
-        SELECT FROM holdfast.payments p
-        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'succeeded')
-    THEN
-        -- Nothing of this batch is written, so nothing of it leaves the replica either.
-        RAISE EXCEPTION 'a payment that succeeded was begun again';
-    END IF;
+
     -- What succeeded is final. Nor does a payment of another kind, such as a keysend by somebody who knows the
     -- preimage, touch the row of an invoice of ours.
     INSERT INTO holdfast.payments AS p
         (payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure, invoice, offer,
-         label, metadata, payer_note, cancel_height)
-    VALUES (id, (e->>'payment_hash')::bytea, e->>'direction', e->>'kind', e->>'status',
-            (e->>'amount_msat')::bigint, (e->>'fee_msat')::bigint, (e->>'preimage')::bytea,
-            CASE e->>'status' WHEN 'failed' THEN e->>'failure' END, e->>'invoice',
-            COALESCE(e->>'offer', (SELECT o.offer FROM holdfast.offers o WHERE o.offer_id = (e->>'offer_id')::bytea)),
-            e->>'label', (e->>'metadata')::bytea, e->>'payer_note', (e->>'cancel_height')::bigint)
+         label, metadata, payer_note, cancel_height, sealed_preimage)
+    SELECT payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage,
+        CASE status WHEN 'failed' THEN failure END, invoice, offer, label, metadata, payer_note, cancel_height,
+        -- Most new invoices have one, and are spared the update below.
+        CASE WHEN status <> 'succeeded' THEN sealed_preimage END
+    FROM unnest(changes)
     ON CONFLICT (payment_id, direction) DO UPDATE SET
         status = EXCLUDED.status,
         payment_hash = COALESCE(EXCLUDED.payment_hash, p.payment_hash),
@@ -56,21 +79,68 @@ BEGIN
             COALESCE(EXCLUDED.invoice, p.invoice), COALESCE(EXCLUDED.offer, p.offer),
             COALESCE(EXCLUDED.label, p.label), COALESCE(EXCLUDED.metadata, p.metadata),
             COALESCE(EXCLUDED.payer_note, p.payer_note), COALESCE(EXCLUDED.cancel_height, p.cancel_height)));
-    IF COALESCE(e->>'sealed_preimage', e->>'custom_records', e->>'heights') IS NOT NULL THEN
+
+    IF detailed IS NOT NULL THEN
         UPDATE holdfast.payments p SET
-            sealed_preimage = COALESCE((e->>'sealed_preimage')::bytea, p.sealed_preimage),
-            custom_records = COALESCE((e->>'custom_records')::jsonb, p.custom_records),
-            heights = COALESCE((e->>'heights')::jsonb, p.heights)
-        WHERE p.payment_id = id AND p.direction = e->>'direction' AND p.status <> 'succeeded';
+            sealed_preimage = COALESCE(c.sealed_preimage, p.sealed_preimage),
+            custom_records = COALESCE(c.custom_records, p.custom_records),
+            heights = COALESCE(c.heights, p.heights)
+        FROM unnest(changes) AS c
+        WHERE p.payment_id = ANY (detailed) AND (p.payment_id, p.direction) = (c.payment_id, c.direction)
+            AND p.status <> 'succeeded' AND (p.sealed_preimage, p.custom_records, p.heights) IS DISTINCT FROM
+               (COALESCE(c.sealed_preimage, p.sealed_preimage), COALESCE(c.custom_records, p.custom_records),
+                COALESCE(c.heights, p.heights));
     END IF;
     -- The obstacle belongs to the failure that was just written. It begins no attempt, so it has its own statement.
-    IF e->>'direction' = 'outbound' AND e->>'status' = 'failed' THEN
-        UPDATE holdfast.payments p SET obstacle = e->>'obstacle'
-        WHERE p.payment_id = id AND p.direction = 'outbound' AND p.status = 'failed'
-            AND p.obstacle IS DISTINCT FROM e->>'obstacle';
+    IF failed IS NOT NULL THEN
+        UPDATE holdfast.payments p SET obstacle = c.obstacle
+        FROM unnest(changes) AS c
+        WHERE p.payment_id = ANY (failed) AND (p.payment_id, p.direction) = (c.payment_id, c.direction)
+            AND p.status = 'failed' AND p.obstacle IS DISTINCT FROM c.obstacle;
     END IF;
 END
 $$;
+
+CREATE OR REPLACE FUNCTION holdfast.apply_keys(keys holdfast.payment_keys[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    inserted bigint;
+BEGIN
+    INSERT INTO holdfast.payment_keys (key, request, payment_id)
+    SELECT key, request, payment_id FROM unnest(keys) ON CONFLICT DO NOTHING;
+    GET DIAGNOSTICS inserted = ROW_COUNT;
+    IF inserted = cardinality(keys) THEN
+        RETURN;
+    END IF;
+    PERFORM FROM unnest(keys) AS given WHERE NOT EXISTS (
+        SELECT FROM holdfast.payment_keys k
+        WHERE k.key = given.key AND (k.request, k.payment_id) IS NOT DISTINCT FROM (given.request, given.payment_id)
+        OFFSET 0);
+    IF FOUND THEN
+        -- Nothing of this batch is written, so nothing of it leaves the replica either.
+        RAISE EXCEPTION 'the idempotency key of another payment was used again';
+    END IF;
+END
+$$;
+
+CREATE OR REPLACE FUNCTION holdfast.apply_round(
+    changes holdfast.payments[], keys holdfast.payment_keys[], parts holdfast.payment_parts[]
+) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    IF changes IS NOT NULL THEN
+        PERFORM holdfast.apply_payments(changes);
+    END IF;
+    IF keys IS NOT NULL THEN
+        PERFORM holdfast.apply_keys(keys);
+    END IF;
+    IF parts IS NOT NULL THEN
+        INSERT INTO holdfast.payment_parts
+            (part_id, payment_id, direction, outcome, channel, hops, amount_msat, fee_msat, held_ms, failure, failed_channel)
+        SELECT part_id, payment_id, direction, outcome, channel, hops, amount_msat, fee_msat, held_ms, failure, failed_channel
+        FROM unnest(parts) ON CONFLICT DO NOTHING;
+    END IF;
+END
+$$;
+COMMENT ON FUNCTION holdfast.apply_round IS 'Writes payments, then their keys, then their parts; part of apply_effects. Null means none.';
 
 CREATE OR REPLACE FUNCTION holdfast.keep_failed_attempt() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN

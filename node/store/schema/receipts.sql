@@ -25,10 +25,11 @@ CREATE OR REPLACE TRIGGER number_settlement BEFORE INSERT OR UPDATE OF status ON
     EXECUTE FUNCTION holdfast.number_settlement();
 
 CREATE OR REPLACE FUNCTION holdfast.announce_payments(p_term bigint, p_ids bytea[]) RETURNS void
-LANGUAGE plpgsql SET enable_seqscan = off AS $$
+LANGUAGE plpgsql SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
-    id bytea;
-    payment holdfast.payments;
+    ids bytea[];
+    -- The settle sequence of each id. A join instead could keep a plan that reads all payments.
+    numbers jsonb;
 BEGIN
     IF NOT EXISTS (SELECT FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids)) THEN
         RETURN;
@@ -36,12 +37,14 @@ BEGIN
     IF holdfast.lock_out_batches() <> p_term THEN
         RETURN;
     END IF;
-    FOR id IN SELECT payment_id FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids) ORDER BY since LOOP
-        DELETE FROM holdfast.awaited_receipts WHERE payment_id = id;
-        UPDATE holdfast.payments SET settle_sequence = nextval('holdfast.settle_sequence')
-            WHERE payment_id = id AND direction = 'inbound' RETURNING * INTO payment;
-        INSERT INTO holdfast.events (topic, event, subject) VALUES ('payment', 'succeeded', holdfast.payment_subject(payment));
-    END LOOP;
+    WITH due AS (DELETE FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids) RETURNING *)
+    SELECT array_agg(payment_id), jsonb_object_agg(encode(payment_id, 'hex'), number) INTO ids, numbers
+    FROM (SELECT payment_id, nextval('holdfast.settle_sequence') AS number FROM due ORDER BY since) AS numbered;
+    WITH announced AS (
+        UPDATE holdfast.payments p SET settle_sequence = (numbers ->> encode(payment_id, 'hex'))::bigint
+        WHERE payment_id = ANY (ids) AND direction = 'inbound' RETURNING p AS payment)
+    INSERT INTO holdfast.events (topic, event, subject)
+    SELECT 'payment', 'succeeded', holdfast.payment_subject(payment) FROM announced ORDER BY (payment).settle_sequence;
 END
 $$;
 COMMENT ON FUNCTION holdfast.announce_payments IS 'Gives those of these payments that are awaited their settle sequence and their event, if p_term is the newest term.';

@@ -1,5 +1,7 @@
 //! Parts of payments, idempotency keys, offers, and payments without a hash.
 
+mod rounds;
+
 use std::time::Duration;
 
 use holdfast_model::{

@@ -15,23 +15,23 @@ use crate::server::{Server, until};
 
 const PAYMENTS: i64 = 200_000;
 
-/// Runs the migrations up to `version`, as the release with that schema did.
-async fn database_of_schema(admin: &Client, version: usize) {
+/// Runs the migrations up to `version`, as the release with that schema did. The real schema's `name` is `holdfast`.
+pub async fn database_of_schema(admin: &Client, name: &str, version: usize) {
     let versions = format!(
         "CREATE SCHEMA holdfast; CREATE TABLE holdfast.schema_version (
             version integer PRIMARY KEY, name text NOT NULL, applied_at timestamptz NOT NULL DEFAULT now());
         INSERT INTO holdfast.schema_version SELECT n, n::text FROM generate_series(1, {version}) AS n;"
     );
-    admin.batch_execute(&versions).await.unwrap();
+    admin.batch_execute(&versions.replace("holdfast", name)).await.unwrap();
     for file in &files("migrations")[..version] {
-        for step in std::fs::read_to_string(file).unwrap().split("--@") {
+        for step in std::fs::read_to_string(file).unwrap().replace("holdfast", name).split("--@") {
             admin.batch_execute(step.trim_start_matches(" long").trim_start_matches(" short")).await.unwrap();
         }
     }
 }
 
 async fn database_of_schema_3(admin: &Client, payments: i64) {
-    database_of_schema(admin, 3).await;
+    database_of_schema(admin, "holdfast", 3).await;
     let state = format!(
         "UPDATE holdfast.leadership SET term = 1;
          UPDATE holdfast.last_batch SET term = 1;
@@ -127,7 +127,7 @@ async fn a_migration_does_not_wait_for_autovacuum() {
 async fn a_migration_that_only_adds_keeps_old_keys_and_lets_the_release_before_it_lead() {
     let server = Server::quick().await;
     let admin = server.admin().await;
-    database_of_schema(&admin, 15).await;
+    database_of_schema(&admin, "holdfast", 15).await;
     let failed = "INSERT INTO holdfast.payments (payment_id, direction, kind, status)
             VALUES (sha256('p'), 'outbound', 'bolt11', 'failed');
         INSERT INTO holdfast.payment_keys (key, request, payment_id) VALUES ('old', sha256('r'), sha256('p'))";
