@@ -4,7 +4,6 @@ mod collect;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use futures::future::try_join_all;
 use holdfast_api::EventSource;
 use holdfast_leader::LightningNode;
 use holdfast_model::{Direction, PaymentKind, PaymentStatus};
@@ -78,11 +77,11 @@ impl Receipts {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
-            let unpaid =
-                try_join_all(answer.receipts.iter().map(|it| self.is_unpaid_invoice(&it.payment_hash))).await?;
+            let received = Vec::from_iter(answer.receipts.iter().map(|it| it.payment_hash.clone()));
+            let unpaid = self.unpaid_invoices(received).await?;
             let mut new = Vec::new();
-            for (receipt, is_unpaid) in answer.receipts.into_iter().zip(unpaid) {
-                if is_unpaid {
+            for receipt in answer.receipts {
+                if unpaid.contains(&receipt.payment_hash) {
                     awaited.insert(receipt.payment_hash);
                 } else {
                     new.push(ReceiptRow {
@@ -115,11 +114,16 @@ impl Receipts {
 
     /// The signers give an internal payment its receipt before the node books it. If the booking then fails, the payer
     /// is not charged, so the payee must not see the receipt.
-    async fn is_unpaid_invoice(&self, hash: &[u8]) -> Result<bool, Error> {
-        let hash = hash.try_into().map_err(|_| Error::Internal("the hash in a receipt must be 32 bytes".into()))?;
-        let row = self.store.payment_in(hash, Direction::Inbound).await?;
-        Ok(row.is_some_and(|row| {
+    async fn unpaid_invoices(&self, hashes: Vec<Vec<u8>>) -> Result<BTreeSet<Vec<u8>>, Error> {
+        let hashes = hashes.into_iter().map(<[u8; 32]>::try_from).collect::<Result<Vec<_>, _>>();
+        let hashes = hashes.map_err(|_| Error::Internal("the hash in a receipt must be 32 bytes".into()))?;
+        if hashes.is_empty() {
+            return Ok(BTreeSet::new());
+        }
+        let mut rows = self.store.payments_in(&hashes, Direction::Inbound).await?;
+        rows.retain(|row| {
             row.kind == PaymentKind::Bolt11 && matches!(row.status, PaymentStatus::Pending | PaymentStatus::Failed)
-        }))
+        });
+        Ok(rows.iter().map(|row| row.payment_id.to_vec()).collect())
     }
 }

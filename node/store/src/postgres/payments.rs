@@ -76,6 +76,13 @@ impl PgReader {
         Ok(self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
     }
 
+    /// Like [`Self::payment_in`], for several ids in one query. The rows have no order.
+    pub async fn payments_in(&self, ids: &[[u8; 32]], direction: Direction) -> Result<Vec<PaymentRow>, ReadError> {
+        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = ANY ($1) AND direction = $2");
+        let ids: Vec<&[u8]> = ids.iter().map(<[u8; 32]>::as_slice).collect();
+        self.lookup(&sql, &[&ids, &direction_name(direction)], payment).await
+    }
+
     pub async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError> {
         let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1");
         self.lookup(&sql, &[&&payment_id[..]], payment).await

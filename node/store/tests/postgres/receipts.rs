@@ -45,6 +45,11 @@ async fn a_client_sees_each_payment_once_through_the_demand_a_takeover_and_a_rol
     receive(&store, PaymentStatus::Pending, &[1, 2, 3, 5]).await;
     receive(&store, PaymentStatus::Succeeded, &[1]).await;
     assert_eq!(client.news(&reader).await, [1]);
+    let asked = [[1; 32], [2; 32], [4; 32]];
+    let mut rows = reader.payments_in(&asked, Direction::Inbound).await.unwrap();
+    rows.sort_by_key(|row| row.payment_id);
+    assert_eq!(Vec::from_iter(rows.iter().map(|row| row.status)), [PaymentStatus::Succeeded, PaymentStatus::Pending]);
+    assert_eq!(reader.payments_in(&asked, Direction::Outbound).await.unwrap(), []);
 
     // The fourth payment has no invoice. LDK may repeat its events, and the leader its calls.
     for _ in 0..2 {
