@@ -24,8 +24,10 @@ use crate::{
 };
 
 /// LND's fastest settings that keep its promises.
-const TUNED: &str = "[Application Options]\ndebuglevel=info\nchannel-commit-interval=2ms\n\
+pub const TUNED: &str = "[Application Options]\ndebuglevel=info\nchannel-commit-interval=2ms\n\
     [db]\ndb.no-rev-log-amt-data=true\n";
+/// A gateway's settings for a client that calls as often as it can.
+pub const UNTHROTTLED: &str = "[limits]\ncalls_per_second = 100000\n";
 
 pub struct Contest {
     on_disk: Arc<dyn Peer>,
@@ -48,13 +50,10 @@ pub struct Node<'a> {
 }
 
 impl Contest {
-    /// `HOLDFAST_BESIDE` names folders with other builds of Holdfast, separated by colons. Each gets a hub of its own.
+    /// Each of the [`builds`] gets a hub of its own.
     pub async fn start() -> Result<Self> {
-        let beside = env::var_os("HOLDFAST_BESIDE").unwrap_or_default();
-        let others = env::split_paths(&beside)
-            .filter_map(|folder| Some((folder.file_name()?.display().to_string(), Programs::in_folder(&folder))));
         let mut builds = Vec::new();
-        for (name, programs) in [("Holdfast".to_owned(), Programs::find()?)].into_iter().chain(others) {
+        for (name, programs) in self::builds()? {
             let (stage, gateway) = start(programs).await?;
             builds.push(Build { name, gateway, stage });
         }
@@ -99,24 +98,37 @@ impl<'a> Node<'a> {
         postgres: Option<&'a Postgres>,
     ) -> Result<Self> {
         fill(stage, &node).await?;
-        let (postgres, hub) = (postgres.map(Postgres::process), &stage.peer.daemon().process);
+        let postgres = Vec::from_iter(postgres.map(Postgres::process));
+        let hub = Some(&stage.peer.daemon().process);
         Ok(Self { name, rest: node, hub: rest(&*stage.peer)?, measured: Measured { programs, postgres, hub } })
     }
 }
 
-/// Our node with a channel from the hub, and all that `holdfast init` turns on. The node key is in the signer's memory, as
-/// with every backend but PKCS#11.
+/// This build of Holdfast, and those in the folders that `HOLDFAST_BESIDE` names, separated by colons.
+pub fn builds() -> Result<Vec<(String, Programs)>> {
+    let beside = env::var_os("HOLDFAST_BESIDE").unwrap_or_default();
+    let others = env::split_paths(&beside)
+        .filter_map(|folder| Some((folder.file_name()?.display().to_string(), Programs::in_folder(&folder))));
+    Ok([("Holdfast".to_owned(), Programs::find()?)].into_iter().chain(others).collect())
+}
+
+/// Our node with all that `holdfast init` turns on. The node key is in the signer's memory, as with every backend but PKCS#11.
+pub async fn install(programs: Programs) -> Result<Scene> {
+    let builder = Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[]);
+    Scene::install(builder, programs).await
+}
+
+/// Our node with a channel from the hub.
 pub async fn start(programs: Programs) -> Result<(Stage, Gateway)> {
     Kind::Lnd.program()?;
-    let builder = Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[]);
-    let scene = Scene::install(builder, programs).await?;
+    let scene = install(programs).await?;
     scene.create_keys().await?;
     scene.start_holdfast().await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
     hub.daemon().configure(TUNED)?;
     let stage = Stage::with(Kind::Lnd, scene, hub).await?;
     stage.open(Side::Theirs).await?;
-    let gateway = stage.start_gateway("gateway", "[limits]\ncalls_per_second = 100000\n").await?;
+    let gateway = stage.start_gateway("gateway", UNTHROTTLED).await?;
     Ok((stage, gateway))
 }
 

@@ -4,6 +4,7 @@
 mod contest;
 mod light;
 mod node;
+mod pair;
 mod steady;
 mod sums;
 mod throughput;

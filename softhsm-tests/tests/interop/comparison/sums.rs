@@ -15,8 +15,8 @@ const POSTGRES: usize = 3;
 /// The processes that take part in a node's payments.
 pub struct Measured<'a> {
     pub programs: Vec<&'a Process>,
-    pub postgres: Option<&'a Process>,
-    pub hub: &'a Process,
+    pub postgres: Vec<&'a Process>,
+    pub hub: Option<&'a Process>,
 }
 
 #[derive(Clone, Default)]
@@ -30,9 +30,9 @@ pub struct Sums {
 impl Measured<'_> {
     /// Processor seconds so far: of the hub, this client, idle cores, Postgres, and each program.
     fn seconds(&self) -> Result<Vec<f64>> {
-        let others =
-            [Used::cpu_seconds_with_children(self.hub), Used::by_peers().map(|it| it.cpu_seconds), idle_seconds()];
-        let postgres = self.postgres.map_or(Ok(0.0), Used::cpu_seconds_with_children);
+        let hub = self.hub.map_or(Ok(0.0), Used::cpu_seconds_with_children);
+        let others = [hub, Used::by_peers().map(|it| it.cpu_seconds), idle_seconds()];
+        let postgres: Result<f64> = self.postgres.iter().copied().map(Used::cpu_seconds_with_children).sum();
         let programs = self.programs.iter().copied().map(Used::cpu_seconds_with_children);
         others.into_iter().chain([postgres]).chain(programs).collect()
     }
@@ -63,14 +63,29 @@ impl Sums {
     pub fn of_node(&self, base: &Self) -> String {
         let with_ratio = |of: fn(&Self) -> f64| format!("{:6.1} ({:.2})", of(self), of(self) / of(base));
         let median = with_ratio(|sums| sums.each[sums.each.len() / 2].as_secs_f64() * 1e3);
-        let rate = with_ratio(|sums| sums.each.len() as f64 / sums.seconds);
-        let (all, ms) = (with_ratio(|sums| sums.cpu_ms()[POSTGRES..].iter().sum()), self.cpu_ms());
+        let rate = with_ratio(Self::rate);
+        let (all, ms) = (with_ratio(Self::node_ms), self.cpu_ms());
         format!("{median}, {rate} | {all} = {:.2?} + {:.2}", &ms[POSTGRES + 1..], ms[POSTGRES])
     }
 
     /// Means nothing if other nodes have paid at the same time.
     pub fn of_others(&self) -> String {
         format!("{:.1?}", &self.cpu_ms()[..POSTGRES])
+    }
+
+    /// Like [`Self::of_others`], for nodes without a hub.
+    pub fn of_client_and_idle(&self) -> String {
+        format!("{:.1?}", &self.cpu_ms()[1..POSTGRES])
+    }
+
+    /// Payments a second.
+    pub fn rate(&self) -> f64 {
+        self.each.len() as f64 / self.seconds
+    }
+
+    /// The processor time of the programs and Postgres for each payment.
+    pub fn node_ms(&self) -> f64 {
+        self.cpu_ms()[POSTGRES..].iter().sum()
     }
 
     pub fn slowest(&self) -> Duration {
