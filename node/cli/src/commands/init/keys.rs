@@ -124,7 +124,7 @@ pub fn whole_number(value: &Value) -> Option<u64> {
 }
 
 /// The programs take a decimal number or a boolean in quotes too, as templates write them.
-fn unquoted(value: &Value) -> Value {
+pub fn unquoted(value: &Value) -> Value {
     let is_literal =
         |text: &&str| matches!(*text, "true" | "false") || text.chars().all(|c| matches!(c, '0'..='9' | '_' | '.'));
     let literal = value.as_str().map(str::trim).filter(is_literal).and_then(|text| text.parse().ok());

@@ -17,6 +17,7 @@ use toml::{Table, Value};
 
 use super::{
     disk::read,
+    keys::unquoted,
     standard::{CHANNEL_PLACES, MAX_DAILY_LOSS_SAT, REPAID_BOUNDS},
 };
 use crate::{failure::Failure, output::Output};
@@ -72,7 +73,7 @@ impl Settings {
             Value::Array(tables) if tables.iter().any(Value::is_table) => {
                 (1_u32..).zip(tables).for_each(|(number, table)| self.add(below(number.to_string()), table));
             }
-            _ => drop(self.0.insert(key, value.clone())),
+            _ => drop(self.0.insert(key, unquoted(value))),
         }
     }
 
@@ -350,6 +351,9 @@ mod tests {
             ("node", "[operators]", "operators.screeners = ['shop']"),
             ("front", "tor.mode = 'all'", "tor.mode = 'onion'"),
             ("gateway", "receipts = true", ""),
+            ("gateway", "receipts = 'true'", ""),
+            ("node", "channels.accept_unscreened = 'false'", ""),
+            ("signer", "rules.max_daily_loss_sat = '1000'", "rules.max_daily_loss_sat = '2000'"),
             ("gateway", "webhooks.shop.scope = 'shop'", ""),
             ("cli", "pins = 'cli/pins'", ""),
         ] {
@@ -377,6 +381,13 @@ mod tests {
             assert!(weakens("signer", "", &set(default + 1)) && !weakens("signer", "", &set(default - 1)), "{key}");
             assert_eq!(changes("signer", "", &set(default)), [""; 0]);
         }
+    }
+
+    #[test]
+    fn a_bound_in_quotes_sets_the_default_limit_on_repayments() {
+        let bound = "rules.max_daily_loss_sat = '1000'";
+        let lines = changes("signer", bound, &format!("{bound}\nrules.daily_repayments_sat = 4001"));
+        assert_eq!(lines, ["weaker rules.daily_repayments_sat: 4000 -> 4001"]);
     }
 
     #[test]
