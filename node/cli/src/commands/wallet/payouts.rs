@@ -103,6 +103,9 @@ impl Columns {
             return Err(format!("must have {} columns, has {}", self.count, row.len()));
         }
         let (payee, amount) = (&row[self.address], pasted(&row[self.amount]));
+        if pasted(payee).is_empty() {
+            return Err("has no address: delete the row if it is a total or a note".into());
+        }
         let address = address(payee).ok_or_else(|| match payee.parse::<Payee>().and_then(|it| it.onchain()) {
             Ok(_) => format!("{payee:?} is not a plain Bitcoin address"),
             Err(why) => format!("{payee:?} {why}"),
@@ -174,6 +177,7 @@ mod tests {
             ("address,amount_sat\n@,1.23E+07", "rounded"),
             ("address,amount_sat\n@,-500", "line 2: the amount"),
             ("address,amount_sat\n@,500\nTotal,500", "line 3: \"Total\" is not"),
+            ("address,amount_sat\n@,500\n,500", "line 3: has no address"),
             ("address,amount_sat\nsp1qqxyz,500", "is a silent payment address"),
             ("@,500sat\n@,600sat", "line 2: repeats the address of line 1"),
         ] {
