@@ -12,7 +12,9 @@ use holdfast_input::config::{self, Config, Document, TlsConfig, Variable};
 use holdfast_ops::telemetry::TelemetryConfig;
 use serde::{Deserialize, Deserializer, de::Error as _};
 
-pub use crate::custody::{AwsKmsCustody, AwsSecretsManagerCustody, CustodyConfig, FileCustody, Pkcs11Custody};
+pub use crate::custody::{
+    AwsKmsCustody, AwsSecretsManagerCustody, CustodyConfig, FileCustody, Pkcs11Custody, VaultCustody,
+};
 use crate::{
     bitcoind::BitcoindConfig,
     custody,
@@ -194,7 +196,7 @@ mod tests {
         assert!(all.contains("\n[guard]\nbackend = \"embedded\"\n"), "the guard shown is not the default");
         let all = all.replace("backend = \"embedded\"", "backend = \"postgres\"");
         // Every backend is shown, and only one may be configured.
-        let backends = ["pkcs11", "file", "aws-kms", "aws-secretsmanager"];
+        let backends = ["pkcs11", "file", "aws-kms", "aws-secretsmanager", "vault"];
         for backend in backends {
             let mut text = all.replace("backend = \"pkcs11\"", &format!("backend = \"{backend}\""));
             for other in backends.into_iter().filter(|other| *other != backend) {
@@ -212,7 +214,7 @@ mod tests {
             assert_eq!(PinnedRules::of(&config.rules), PinnedRules::of(&rules));
             assert_eq!(rules, RulesConfig::default(), "the limits shown are not the defaults");
             assert_eq!(config.confinement, ConfinementConfig::default(), "the confinement shown is not the default");
-            let optional = ["timeout_ms =", "sessions =", "label =", "port =", "tls =", "copies ="];
+            let optional = ["timeout_ms =", "sessions =", "label =", "mount =", "port =", "tls =", "copies ="];
             let required: Vec<_> =
                 text.lines().filter(|line| !optional.iter().any(|key| line.starts_with(key))).collect();
             let shorter = parse(&required.join("\n")).unwrap();

@@ -12,7 +12,7 @@
 //! These modules start the signer:
 //!
 //! - [`config`]: the configuration; [`harden`]: restricts the process;
-//! - [`custody`]: loads the keys from a file, a PKCS#11 token or AWS;
+//! - [`custody`]: loads the keys from a file, a PKCS#11 token, AWS or Vault;
 //! - [`seed`]: the seed outside the process: the sealed file, backups, imports.
 //!
 //! [`rescue`] recovers the funds when no replica does, as a command and as the watchtower. It asks a [`bitcoind`].

@@ -42,6 +42,7 @@ case $1 in
   grpc | lnbits | nutshell) "$scripts/python.sh" "$1" --find ;;
   moto | patroni) "$scripts/$1.sh" --find ;;
   p11-kit-server) "$scripts/p11-kit.sh" ;;
+  vault) programs curl && "$scripts/vault.sh" ;;
 
   # System call 444 returns Landlock's version. The signer needs the rules for TCP, which came with version 4.
   landlock) perl -e 'exit(syscall(444, 0, 0, 1) < 4)' ;;

@@ -14,6 +14,6 @@ try() {
 
 try moto.sh
 [ "${1:-}" != test ] || exit 0
-for tool in p11-kit patroni; do try "$tool.sh"; done
+for tool in p11-kit patroni vault; do try "$tool.sh"; done
 for client in grpc lnbits nutshell; do try python.sh "$client"; done
 for client in balanceofsatoshis lightning ln-service; do try npm.sh "$client"; done

@@ -6,6 +6,7 @@
 pub mod aws;
 pub mod pkcs11;
 mod timeout;
+pub mod vault;
 
 use std::path::PathBuf;
 
@@ -14,6 +15,7 @@ use serde::Deserialize;
 pub use self::{
     aws::{AwsKmsCustody, AwsSecretsManagerCustody},
     pkcs11::Pkcs11Custody,
+    vault::{VaultCustody, VaultLogin},
 };
 
 /// The configured backend.
@@ -24,13 +26,14 @@ pub enum CustodyConfig {
     Pkcs11(Pkcs11Custody),
     AwsKms(AwsKmsCustody),
     AwsSecretsManager(AwsSecretsManagerCustody),
+    Vault(VaultCustody),
 }
 
 impl CustodyConfig {
     /// Refuses to create keys in AWS unless the configuration names the account.
     pub fn check_for_making(&self) -> Result<(), String> {
         let (name, account) = match self {
-            Self::File(_) | Self::Pkcs11(_) => return Ok(()),
+            Self::File(_) | Self::Pkcs11(_) | Self::Vault(_) => return Ok(()),
             Self::AwsKms(kms) => ("aws-kms", kms.account()),
             Self::AwsSecretsManager(secret) => ("aws-secretsmanager", secret.account()),
         };
@@ -42,6 +45,7 @@ impl CustodyConfig {
             Self::File(file) => vec![&mut file.path, &mut file.passphrase_file],
             Self::Pkcs11(token) => token.paths_mut(),
             Self::AwsKms(_) | Self::AwsSecretsManager(_) => vec![],
+            Self::Vault(vault) => vault.paths_mut(),
         }
     }
 }
@@ -64,6 +68,8 @@ enum BackendName {
     AwsKms,
     #[serde(rename = "aws-secretsmanager")]
     AwsSecretsManager,
+    #[serde(rename = "vault")]
+    Vault,
 }
 
 impl BackendName {
@@ -73,6 +79,7 @@ impl BackendName {
             Self::Pkcs11 => "pkcs11",
             Self::AwsKms => "aws-kms",
             Self::AwsSecretsManager => "aws-secretsmanager",
+            Self::Vault => "vault",
         }
     }
 }
@@ -87,18 +94,20 @@ struct CustodyTable {
     aws_kms: Option<AwsKmsCustody>,
     #[serde(rename = "aws-secretsmanager")]
     aws_secretsmanager: Option<AwsSecretsManagerCustody>,
+    vault: Option<VaultCustody>,
 }
 
 impl TryFrom<CustodyTable> for CustodyConfig {
     type Error = String;
 
     fn try_from(table: CustodyTable) -> Result<Self, Self::Error> {
-        let CustodyTable { backend, file, pkcs11, aws_kms, aws_secretsmanager } = table;
+        let CustodyTable { backend, file, pkcs11, aws_kms, aws_secretsmanager, vault } = table;
         let given = [
             (BackendName::File, file.is_some()),
             (BackendName::Pkcs11, pkcs11.is_some()),
             (BackendName::AwsKms, aws_kms.is_some()),
             (BackendName::AwsSecretsManager, aws_secretsmanager.is_some()),
+            (BackendName::Vault, vault.is_some()),
         ];
         let name = backend.as_str();
         if let Some((idle, _)) = given.into_iter().find(|(table, given)| *given && *table != backend) {
@@ -110,6 +119,7 @@ impl TryFrom<CustodyTable> for CustodyConfig {
             BackendName::Pkcs11 => pkcs11.map(Self::Pkcs11),
             BackendName::AwsKms => aws_kms.map(Self::AwsKms),
             BackendName::AwsSecretsManager => aws_secretsmanager.map(Self::AwsSecretsManager),
+            BackendName::Vault => vault.map(Self::Vault),
         };
         config.ok_or_else(|| format!("backend \"{name}\" needs the table [custody.{name}]"))
     }

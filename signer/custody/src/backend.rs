@@ -7,7 +7,7 @@ use holdfast_signer_keys::{NodeIdentity, Seed, error::CustodyError};
 
 /// An opened backend.
 pub trait Custody: Send + Sync {
-    /// `file`, `pkcs11`, `aws-kms` or `aws-secretsmanager`.
+    /// `file`, `pkcs11`, `aws-kms`, `aws-secretsmanager` or `vault`.
     fn backend(&self) -> &'static str;
     fn identity(&self) -> Arc<dyn NodeIdentity>;
     /// Whether the node key was made in a token, which it cannot leave.

@@ -54,6 +54,14 @@ pub fn backend(config: &CustodyConfig, data_dir: &Path) -> Backend {
             }
             ("aws-secretsmanager", None)
         }
+        CustodyConfig::Vault(vault) => {
+            say("addresses", &vault.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "));
+            vault.namespace.iter().for_each(|namespace| say("namespace", namespace));
+            say("mount", &vault.mount);
+            say("key", &vault.key);
+            say("login file", &vault.login.secret_file().display());
+            ("vault", Some(in_data_dir))
+        }
     };
     Backend { name, facts, sealed }
 }

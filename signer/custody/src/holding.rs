@@ -1,7 +1,7 @@
 //! Lists what contains a seed or can decrypt it, so that an operator can remove it after the seed has moved.
 //!
 //! Two configurations can name one key in different ways, and an alias can move to another key. So keys and secrets are
-//! identified by what the backend has recorded, and never by their configured names.
+//! identified by what the backend has recorded, and never by their configured names. Only Vault has no aliases.
 
 use std::{
     fmt,
@@ -25,6 +25,7 @@ pub enum Holding {
     TokenKey { token: String, label: String, id: [u8; 16] },
     KmsKey(KeyArn),
     Secret { arn: String },
+    TransitKey { mount: String, key: String },
 }
 
 impl Holding {
@@ -39,6 +40,9 @@ impl Holding {
                 Self::TokenKey { token: token.token.to_string(), label: token.label.clone(), id: keys.seal_id }
             }
             (CustodyConfig::AwsKms(_), Lock::Kms(lock)) => Self::KmsKey(lock.key.parse().map_err(CustodyError::Wrong)?),
+            (CustodyConfig::Vault(vault), Lock::Vault(_)) => {
+                Self::TransitKey { mount: vault.mount.clone(), key: vault.key.clone() }
+            }
             _ => return Err(CustodyError::Wrong(format!("sealed seed {} is of another backend", path.display()))),
         };
         // Removing or replacing a link leaves the file that it leads to.
@@ -66,6 +70,8 @@ impl Holding {
             (Self::KmsKey(a), Self::KmsKey(b)) => a.is_key_or_replica_of(b),
             // The ARN of a secret's replica differs only in the region, which is its fourth part.
             (Self::Secret { arn: a }, Self::Secret { arn: b }) => a.split(':').skip(4).eq(b.split(':').skip(4)),
+            // One mount has several paths, from different namespaces.
+            (Self::TransitKey { key: a, .. }, Self::TransitKey { key: b, .. }) => a == b,
             _ => false,
         }
     }
@@ -81,6 +87,9 @@ impl fmt::Display for Holding {
             }
             Self::KmsKey(arn) => write!(f, "KMS key {arn}, if it encrypts nothing else"),
             Self::Secret { arn } => write!(f, "secret {arn}, all its versions"),
+            Self::TransitKey { mount, key } => {
+                write!(f, "key {key} of Vault's mount {mount}, if it encrypts nothing else")
+            }
         }
     }
 }

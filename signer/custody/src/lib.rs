@@ -1,7 +1,7 @@
-//! Loads the keys from a file, a PKCS#11 token or AWS.
+//! Loads the keys from a file, a PKCS#11 token, AWS or Vault.
 //!
 //! - [`backend`]: the trait that every backend implements, and that one conformance suite tests;
-//! - [`file`], [`pkcs11`], [`aws`]: the backends; [`seed_only`]: what those without a token have in common;
+//! - [`file`], [`pkcs11`], [`aws`], [`vault`]: the backends; [`seed_only`]: what those without a token have in common;
 //! - [`open`]: creates and opens the backend that a [`CustodyConfig`] names;
 //! - [`describe`]: shows the configured backend to operators; [`trial`]: tries it with throwaway keys;
 //! - [`restart`]: checks that the next start would open it; [`holding`]: what to remove after the seed has moved.
@@ -21,8 +21,11 @@ mod restart;
 pub mod seed;
 mod seed_only;
 pub mod trial;
+mod vault;
 
-pub use holdfast_custody_config::{AwsKmsCustody, AwsSecretsManagerCustody, CustodyConfig, FileCustody, Pkcs11Custody};
+pub use holdfast_custody_config::{
+    AwsKmsCustody, AwsSecretsManagerCustody, CustodyConfig, FileCustody, Pkcs11Custody, VaultCustody, VaultLogin,
+};
 pub use holdfast_signer_keys::{NodeIdentity, Seed, SharedSecret, error::CustodyError};
 
 pub use self::{

@@ -17,6 +17,7 @@ use super::{
     backend::{Custody, IdentityPlace},
     file,
     pkcs11::{self, Pkcs11Backend, TokenLock},
+    vault,
 };
 
 /// Opens the configured backend, and checks that it has the keys of `node_id`, which `init` recorded. Never creates
@@ -37,7 +38,11 @@ pub fn open(
             Arc::new(secrets_manager::open(config, network, data_dir, node_id, Missing::Reported)?)
         }
         #[cfg(not(feature = "aws"))]
-        _ => return Err(super::aws::left_out()),
+        CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => return Err(super::aws::left_out()),
+        #[cfg(feature = "vault")]
+        CustodyConfig::Vault(config) => Arc::new(vault::transit::open(config, network, data_dir, node_id)?),
+        #[cfg(not(feature = "vault"))]
+        CustodyConfig::Vault(_) => return Err(vault::left_out()),
     })
 }
 
@@ -51,6 +56,7 @@ pub fn allow(config: &CustodyConfig, allowed: &mut Allowed) {
         CustodyConfig::Pkcs11(token) => pkcs11::allow(token, allowed),
         CustodyConfig::AwsKms(kms) => allow_start(allowed, &kms.access()),
         CustodyConfig::AwsSecretsManager(secret) => allow_start(allowed, &secret.access()),
+        CustodyConfig::Vault(config) => vault::allow_start(allowed, config),
     }
 }
 
@@ -98,7 +104,11 @@ pub fn init_with_identity(
         #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => Arc::new(secrets_manager::init(config, network, data_dir)?),
         #[cfg(not(feature = "aws"))]
-        _ => return Err(super::aws::left_out()),
+        CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => return Err(super::aws::left_out()),
+        #[cfg(feature = "vault")]
+        CustodyConfig::Vault(config) => Arc::new(vault::transit::init(config, network, data_dir)?),
+        #[cfg(not(feature = "vault"))]
+        CustodyConfig::Vault(_) => return Err(vault::left_out()),
     })
 }
 
@@ -117,7 +127,11 @@ pub fn import(
         #[cfg(feature = "aws")]
         CustodyConfig::AwsSecretsManager(config) => Arc::new(secrets_manager::import(config, network, data_dir, seed)?),
         #[cfg(not(feature = "aws"))]
-        _ => return Err(super::aws::left_out()),
+        CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => return Err(super::aws::left_out()),
+        #[cfg(feature = "vault")]
+        CustodyConfig::Vault(config) => Arc::new(vault::transit::import(config, network, data_dir, seed)?),
+        #[cfg(not(feature = "vault"))]
+        CustodyConfig::Vault(_) => return Err(vault::left_out()),
     })
 }
 
@@ -158,5 +172,6 @@ pub fn change_secret(
         CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => {
             Err(CustodyError::Wrong("AWS has no passphrase or PIN".into()))
         }
+        CustodyConfig::Vault(_) => Err(CustodyError::Wrong("Vault has no passphrase or PIN".into())),
     }
 }

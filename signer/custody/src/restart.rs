@@ -1,7 +1,7 @@
 //! Checks in a running signer that the next start would open the seed, as far as that is safe.
 //!
 //! A token is not asked for another login, because a wrong PIN would count towards locking it. A confined signer cannot
-//! reach AWS after its start. So their files are only compared with those that have worked.
+//! reach AWS or Vault after its start. So their files are only compared with those that have worked.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +41,7 @@ impl Restart {
         let sealed = (data_dir.join("seed.sealed"), "sealed seed");
         let untried = match config {
             CustodyConfig::File(_) | CustodyConfig::AwsSecretsManager(_) => vec![],
-            CustodyConfig::AwsKms(_) => vec![sealed],
+            CustodyConfig::AwsKms(_) | CustodyConfig::Vault(_) => vec![sealed],
             CustodyConfig::Pkcs11(token) => vec![sealed, (token.pin_file.clone(), "PIN file")],
         };
         let note =
@@ -75,7 +75,7 @@ impl Restart {
         on_clean_stack(|| match &self.config {
             CustodyConfig::File(config) => file::open(config, self.network, &opened.identity().public_key()).map(drop),
             CustodyConfig::Pkcs11(_) => opened.unseal().map(drop),
-            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => Ok(()),
+            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) | CustodyConfig::Vault(_) => Ok(()),
         })
     }
 }

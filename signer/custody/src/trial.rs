@@ -66,7 +66,7 @@ impl<'a> Trial<'a> {
         match &mut config {
             CustodyConfig::File(file) => file.path = folder.join("seed.sealed"),
             CustodyConfig::Pkcs11(token) => token.label = folder.file_name().unwrap_or_default().display().to_string(),
-            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => {}
+            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) | CustodyConfig::Vault(_) => {}
         }
         Self { config, network, folder, findings: Findings::default(), progress }
     }

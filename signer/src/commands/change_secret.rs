@@ -82,6 +82,11 @@ fn secret_file(config: &mut SignerConfig) -> Result<&mut PathBuf, Failure> {
             Exit::Config,
             "AWS has no passphrase or PIN: to change the key, use `holdfast-signer rewrap`",
         )),
+        CustodyConfig::Vault(_) => Err(Failure::new(
+            Exit::Config,
+            "Vault has no passphrase or PIN: to change the login, replace its file; to change the key, use \
+             `holdfast-signer rewrap`",
+        )),
     }
 }
 

@@ -80,6 +80,7 @@ fn require_custody(config: &SignerConfig) -> Result<(), Failure> {
         CustodyConfig::File(file) => needed.push(file.passphrase_file.clone()),
         CustodyConfig::Pkcs11(token) => needed.push(token.pin_file.clone()),
         CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => {}
+        CustodyConfig::Vault(vault) => needed.extend(vault.files().into_iter().cloned()),
     }
     let missing: Vec<_> = needed.iter().filter(|file| !file.exists()).map(|file| file.display().to_string()).collect();
     match missing.is_empty() {

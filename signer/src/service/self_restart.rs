@@ -30,7 +30,7 @@ impl SelfRestart {
         let custody = match &config.custody {
             CustodyConfig::File(file) => vec![&file.path, &file.passphrase_file],
             CustodyConfig::Pkcs11(token) => vec![&token.pin_file],
-            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) => vec![],
+            CustodyConfig::AwsKms(_) | CustodyConfig::AwsSecretsManager(_) | CustodyConfig::Vault(_) => vec![],
         };
         let mut guard = match &config.guard {
             GuardConfig::Postgres(guard) => Some(guard.servers.clone()),

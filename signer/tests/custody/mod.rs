@@ -14,3 +14,4 @@ mod pkcs11_stops;
 mod qualify;
 pub mod softhsm;
 mod suite;
+mod vault;

@@ -1,11 +1,12 @@
 //! Moves and recovers the seed of two signers from each backend to each, and to another key of the same backend. The
 //! operator removes exactly what `rewrap` says, and every signer must still start.
 
-use std::{collections::BTreeSet, fs};
+use std::{cell::OnceCell, collections::BTreeSet, fs};
 
 use cryptoki::object::Attribute;
+use holdfast_test_vault::{KEY, Login, Vault};
 
-use self::Backend::{File, Kms, Secret, Token};
+use self::Backend::{File, Kms, Secret, Token, Transit};
 use super::several::{Database, patiently};
 use crate::{
     custody::{
@@ -23,9 +24,10 @@ enum Backend {
     Token,
     Kms,
     Secret,
+    Transit,
 }
 
-/// In this order, each backend follows each backend once.
+/// In this order, each backend follows each backend once. Vault has a tour of its own, because it runs on fewer machines.
 fn tour() -> [Backend; 17] {
     let tour =
         [File, File, Token, Token, Kms, Kms, Secret, Secret, File, Kms, File, Secret, Token, Secret, Kms, Token, File];
@@ -35,10 +37,28 @@ fn tour() -> [Backend; 17] {
 
 #[test]
 fn rewrap_moves_the_seed_from_each_backend_to_each() {
+    rewrap_along(&tour());
+}
+
+#[test]
+fn rewrap_moves_the_seed_between_vault_and_each_backend() {
+    rewrap_along(&[Transit, Transit, File, Transit, Token, Transit, Kms, Transit, Secret, Transit]);
+}
+
+#[test]
+fn recover_restores_the_seed_from_each_backend_to_each() {
+    recover_along(&tour());
+}
+
+#[test]
+fn recover_restores_the_seed_between_vault_and_a_file() {
+    recover_along(&[Transit, Transit, File, Transit]);
+}
+
+fn rewrap_along(tour: &[Backend]) {
     in_its_own_process(|hsm| {
-        let [first, rest @ ..] = tour();
-        let (mut node, mut old) = Node::start(hsm, first);
-        for backend in rest {
+        let (mut node, mut old) = Node::start(hsm, tour[0]);
+        for &backend in &tour[1..] {
             let new = node.key(backend);
             assert_eq!(node.rewrap("first", &new), Some(old.name.clone()));
             node.site.ok(&["check", "--config", "second.toml"]);
@@ -54,14 +74,12 @@ fn rewrap_moves_the_seed_from_each_backend_to_each() {
     });
 }
 
-#[test]
-fn recover_restores_the_seed_from_each_backend_to_each() {
+fn recover_along(tour: &[Backend]) {
     in_its_own_process(|hsm| {
-        let [first, rest @ ..] = tour();
-        let (mut node, mut old) = Node::start(hsm, first);
+        let (mut node, mut old) = Node::start(hsm, tour[0]);
         let shares =
             node.site.ok(&["backup", "--config", "first.toml", "--shares", "2", "--threshold", "2", "--out", "shares"]);
-        for backend in rest {
+        for &backend in &tour[1..] {
             node.destroy(old.backend, &old.name);
             let mut new = node.key(backend);
             // moto still decrypts with a deleted key, which an alias would not contradict.
@@ -142,6 +160,7 @@ struct Key {
 struct Node {
     site: Site,
     moto: Moto,
+    vault: OnceCell<Vault>,
     token: softhsm::Token,
     guard: String,
     keys_made: usize,
@@ -162,8 +181,16 @@ impl Node {
         moto.block_on(moto.kms().create_alias().alias_name("alias/holdfast").target_key_id(moto.key()).send()).unwrap();
         let database = Database::start();
         let guard = database.guard(&site, "node");
-        let mut node =
-            Self { site, moto, token: hsm.token("one"), guard, keys_made: 0, destroyed: vec![], _database: database };
+        let mut node = Self {
+            site,
+            moto,
+            vault: OnceCell::new(),
+            token: hsm.token("one"),
+            guard,
+            keys_made: 0,
+            destroyed: vec![],
+            _database: database,
+        };
         let key = node.key(backend);
         SIGNERS.iter().for_each(|signer| node.configure(signer, signer, &key));
         let site = &node.site;
@@ -203,7 +230,18 @@ impl Node {
                 let table = self.aws("aws-secretsmanager", &format!("secret = '{name}'"));
                 Key { backend, name: made.arn.unwrap(), table }
             }
+            Transit => {
+                let vault = self.vault();
+                vault.create_key(&name).unwrap();
+                let settings = vault.settings(Login::AppRole, vault.folder());
+                let settings = settings.replace(&format!("key = '{KEY}'"), &format!("key = '{name}'"));
+                Key { backend, name, table: format!("backend = 'vault'\n[custody.vault]\n{settings}") }
+            }
         }
+    }
+
+    fn vault(&self) -> &Vault {
+        self.vault.get_or_init(|| Vault::start().unwrap())
     }
 
     fn aws(&self, backend: &str, resource: &str) -> String {
@@ -259,6 +297,7 @@ impl Node {
                 let request = self.moto.secrets_manager().delete_secret().secret_id(name);
                 self.moto.block_on(request.force_delete_without_recovery(true).send()).unwrap();
             }
+            Transit => self.vault().delete_key(name).unwrap(),
         }
         self.destroyed.push(name.to_owned());
     }

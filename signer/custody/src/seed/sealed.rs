@@ -42,6 +42,8 @@ pub enum Lock {
     Token(TokenKeys),
     /// XChaCha20-Poly1305 under a data key that AWS KMS encrypted.
     Kms(DataKey),
+    /// XChaCha20-Poly1305 under a data key that Vault's Transit engine encrypted.
+    Vault(TransitKey),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +60,22 @@ pub struct DataKey {
     /// The ARN of the KMS key that encrypted it, and can decrypt it.
     pub key: String,
     pub data_key: Vec<u8>,
+}
+
+/// A data key, and the key of Vault that encrypted it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct TransitKey {
+    pub mount: String,
+    pub key: String,
+    /// Vault's ciphertext: `vault:v<version>:<Base64>`.
+    pub data_key: String,
+}
+
+impl TransitKey {
+    /// The version of Vault's key. A `min_decryption_version` above it locks this file.
+    pub fn version(&self) -> Option<&str> {
+        Some(self.data_key.strip_prefix("vault:v")?.split_once(':')?.0)
+    }
 }
 
 /// The CKA_IDs of the keys that `init` made in the token.
@@ -182,6 +200,12 @@ impl Header {
                 put(kms.key.as_bytes());
                 put(&kms.data_key);
             }
+            Lock::Vault(transit) => {
+                put(b"vault");
+                put(transit.mount.as_bytes());
+                put(transit.key.as_bytes());
+                put(transit.data_key.as_bytes());
+            }
         }
         data
     }
@@ -205,6 +229,7 @@ struct Document {
     passphrase: Option<PassphraseTable>,
     token: Option<TokenTable>,
     kms: Option<KmsTable>,
+    vault: Option<VaultTable>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -231,6 +256,15 @@ struct TokenTable {
 #[serde(deny_unknown_fields)]
 struct KmsTable {
     cipher: String,
+    key: String,
+    data_key: String,
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct VaultTable {
+    cipher: String,
+    mount: String,
     key: String,
     data_key: String,
 }
@@ -264,7 +298,7 @@ impl TokenCipher {
 
 impl From<&SealedSeed> for Document {
     fn from(sealed: &SealedSeed) -> Self {
-        let (passphrase, token, kms) = match &sealed.header.lock {
+        let (passphrase, token, kms, vault) = match &sealed.header.lock {
             Lock::Passphrase(kdf) => {
                 let table = PassphraseTable {
                     kdf: KDF.into(),
@@ -274,7 +308,7 @@ impl From<&SealedSeed> for Document {
                     lanes: kdf.lanes,
                     salt: hex::encode(kdf.salt),
                 };
-                (Some(table), None, None)
+                (Some(table), None, None, None)
             }
             Lock::Token(keys) => {
                 let table = TokenTable {
@@ -286,12 +320,16 @@ impl From<&SealedSeed> for Document {
                         TokenCipher::Ecdh { ephemeral } => Some(ephemeral.to_string()),
                     },
                 };
-                (None, Some(table), None)
+                (None, Some(table), None, None)
             }
             Lock::Kms(kms) => {
                 let table =
                     KmsTable { cipher: XCHACHA.into(), key: kms.key.clone(), data_key: hex::encode(&kms.data_key) };
-                (None, None, Some(table))
+                (None, None, Some(table), None)
+            }
+            Lock::Vault(transit) => {
+                let TransitKey { mount, key, data_key } = transit.clone();
+                (None, None, None, Some(VaultTable { cipher: XCHACHA.into(), mount, key, data_key }))
             }
         };
         Self {
@@ -303,6 +341,7 @@ impl From<&SealedSeed> for Document {
             passphrase,
             token,
             kms,
+            vault,
         }
     }
 }
@@ -311,7 +350,7 @@ impl TryFrom<Document> for SealedSeed {
     type Error = String;
 
     fn try_from(document: Document) -> Result<Self, String> {
-        let Document { version, network, node_id, nonce, ciphertext, passphrase, token, kms } = document;
+        let Document { version, network, node_id, nonce, ciphertext, passphrase, token, kms, vault } = document;
         if version != VERSION {
             return Err(format!("has version {version}, this program reads {VERSION}"));
         }
@@ -319,23 +358,27 @@ impl TryFrom<Document> for SealedSeed {
             true => Ok(()),
             false => Err(format!("{field} `{got}` is not known; this program reads {want}")),
         };
-        let lock = match (passphrase, token, kms) {
-            (Some(table), None, None) => {
+        let lock = match (passphrase, token, kms, vault) {
+            (Some(table), None, None, None) => {
                 named("kdf", KDF, &table.kdf)?;
                 named("cipher", XCHACHA, &table.cipher)?;
                 let PassphraseTable { memory_kib, passes, lanes, .. } = table;
                 Lock::Passphrase(Argon2id { memory_kib, passes, lanes, salt: array("salt", &table.salt)? })
             }
-            (None, Some(table), None) => Lock::Token(TokenKeys {
+            (None, Some(table), None, None) => Lock::Token(TokenKeys {
                 identity_id: table.identity_id.map(|id| array("identity_id", &id)).transpose()?,
                 seal_id: array("seal_id", &table.seal_id)?,
                 cipher: TokenCipher::parse(&table.cipher, table.ephemeral.as_deref())?,
             }),
-            (None, None, Some(table)) => {
+            (None, None, Some(table), None) => {
                 named("cipher", XCHACHA, &table.cipher)?;
                 Lock::Kms(DataKey { key: table.key, data_key: bytes("data_key", &table.data_key)? })
             }
-            _ => return Err("must have one of the tables passphrase, token and kms".into()),
+            (None, None, None, Some(VaultTable { cipher, mount, key, data_key })) => {
+                named("cipher", XCHACHA, &cipher)?;
+                Lock::Vault(TransitKey { mount, key, data_key })
+            }
+            _ => return Err("must have one of the tables passphrase, token, kms and vault".into()),
         };
         let network = network.parse().map_err(|_| format!("network `{network}` is not known"))?;
         let node_id = node_id.parse().map_err(|_| format!("node_id `{node_id}` is not a public key"))?;
@@ -364,7 +407,7 @@ fn fail(path: &Path, why: impl std::fmt::Display) -> CustodyError {
 mod tests {
     use super::*;
 
-    fn samples() -> [SealedSeed; 5] {
+    fn samples() -> [SealedSeed; 6] {
         let node_id = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap();
         let kdf = Argon2id { memory_kib: 65536, passes: 3, lanes: 4, salt: [7; 16] };
         let keys = TokenKeys { identity_id: Some([1; 16]), seal_id: [2; 16], cipher: TokenCipher::AesGcm };
@@ -372,8 +415,9 @@ mod tests {
         let child = TokenKeys { identity_id: None, ..keys };
         let key = "arn:aws:kms:eu-central-1:111122223333:key/1".to_owned();
         let kms = DataKey { key, data_key: vec![5; 96] };
+        let transit = TransitKey { mount: "transit".into(), key: "node".into(), data_key: "vault:v1:AAAA".into() };
         let [keys, ecdh, child] = [keys, ecdh, child].map(Lock::Token);
-        [Lock::Passphrase(kdf), keys, ecdh, child, Lock::Kms(kms)].map(|lock| SealedSeed {
+        [Lock::Passphrase(kdf), keys, ecdh, child, Lock::Kms(kms), Lock::Vault(transit)].map(|lock| SealedSeed {
             header: Header { network: Network::Regtest, node_id, lock },
             nonce: vec![3; 12],
             ciphertext: vec![4; 48],
@@ -425,6 +469,13 @@ mod tests {
                     let key = kms.key.replace("eu-central", "eu-west");
                     [DataKey { key, ..kms.clone() }, DataKey { data_key: vec![6; 96], ..kms }].map(Lock::Kms).into()
                 }
+                Lock::Vault(transit) => [
+                    TransitKey { mount: "other".into(), ..transit.clone() },
+                    TransitKey { key: "other".into(), ..transit.clone() },
+                    TransitKey { data_key: "vault:v2:AAAA".into(), ..transit },
+                ]
+                .map(Lock::Vault)
+                .into(),
             };
             others.extend(changed.into_iter().map(|lock| Header { lock, ..header.clone() }));
             for other in others {

@@ -69,6 +69,11 @@ impl Summary {
                 say("sealing key", kms.key.clone());
                 ("kms", false)
             }
+            Lock::Vault(transit) => {
+                say("sealing key", format!("{}/{}", transit.mount, transit.key));
+                say("key version", transit.version().unwrap_or("unknown").into());
+                ("vault", false)
+            }
         };
         let (network, node_id) = (sealed.header.network.to_string(), sealed.header.node_id.to_string());
         Self { network, node_id, identity_in_token, lock, facts }

@@ -43,6 +43,7 @@ impl Description {
                 "run `sudo ./install.sh --no-keys`, and then `holdfast-signer init` with credentials of InitRole"
                     .into(),
             ],
+            Some(CustodyConfig::Vault(_)) => vec![vault_login()],
         }
     }
 
@@ -68,6 +69,7 @@ impl Description {
             ],
             Some(CustodyConfig::AwsKms(_)) => vec![aws_role(), copy_seed],
             Some(CustodyConfig::AwsSecretsManager(_)) => vec![aws_role()],
+            Some(CustodyConfig::Vault(_)) => vec![vault_login(), copy_seed],
         }
     }
 
@@ -109,6 +111,10 @@ impl Description {
         let signer = Document::new(&text, &[]).and_then(|mut document| document.read::<Signer>());
         signer.map(|signer| signer.custody).map_err(|why| without_line(&why).to_owned())
     }
+}
+
+fn vault_login() -> String {
+    "give the machine a login to Vault's Transit key: docs/how-to/custody/vault.md".into()
 }
 
 fn aws_role() -> String {
