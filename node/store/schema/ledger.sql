@@ -37,6 +37,11 @@ CREATE OR REPLACE FUNCTION holdfast.book(
     p_block_height bigint DEFAULT NULL, p_reversal boolean DEFAULT false
 ) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
+    -- An operator books a correction outside any batch. If a batch with higher numbers were committed first, a reader's
+    -- cursor would pass the correction. Only batches book HTLCs, and they have the lock already.
+    IF NOT holdfast.is_htlc(p_kind) THEN
+        PERFORM holdfast.lock_out_batches();
+    END IF;
     IF p_amount_msat <> 0 THEN
         INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, block_height, reversal)
         VALUES (p_kind, p_from, p_to, p_amount_msat, p_reference, p_block_height, p_reversal);

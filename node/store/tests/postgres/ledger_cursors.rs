@@ -1,9 +1,11 @@
 //! A job that follows a cursor through the ledger neither misses nor repeats an entry.
 
-use holdfast_model::{LedgerCursor, LedgerRow, LedgerTail, ReadError};
+use holdfast_model::{
+    Account, Batch, Effect, EntryKind, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail, ReadError, Store,
+};
 use holdfast_store::postgres::{PgReader, migrate};
 
-use crate::server::{Pair, Server};
+use crate::server::{Pair, Server, open, until};
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -41,6 +43,29 @@ async fn a_time_finds_its_first_entry_among_gaps_and_times_that_are_out_of_order
         assert_eq!(cursor.to_string().parse(), Ok(cursor));
         assert_eq!(after(&reader, cursor, 7).await, all[first..all.len().min(first + 7)], "since {since_ms}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_batch_overtakes_a_correction_that_is_not_committed_yet() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (reader, operator, admin) = (PgReader::of_primary(server.config()), server.admin().await, server.admin().await);
+    // The two entries share no account, whose balance would make one wait for the other.
+    operator.batch_execute("BEGIN; SELECT holdfast.book('correction', 'outside', 'channel:x', 1, '')").await.unwrap();
+    let deposit = LedgerEntry::new(EntryKind::Deposit, &Account::Outside, &Account::Wallet, 9000, "ab:1");
+    let batch = Batch { effects: vec![Effect::Ledger(deposit)], ..Batch::default() };
+    let job = async {
+        let has_run = "SELECT EXISTS (SELECT FROM pg_locks WHERE locktype = 'transactionid' AND NOT granted)
+            OR EXISTS (SELECT FROM holdfast.ledger)";
+        until(&admin, has_run).await;
+        let seen = after(&reader, LedgerCursor::BEGINNING, 10).await;
+        operator.batch_execute("COMMIT").await.unwrap();
+        seen
+    };
+    let (committed, mut seen) = tokio::join!(store.commit(&batch), job);
+    committed.unwrap();
+    seen.extend(after(&reader, seen.last().map_or(LedgerCursor::BEGINNING, LedgerRow::cursor), 10).await);
+    assert_eq!(Vec::from_iter(seen.iter().map(|row| row.entry.kind)), [EntryKind::Correction, EntryKind::Deposit]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
