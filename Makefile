@@ -311,6 +311,12 @@ gateway-test: system bitcoind build
 	HOLDFAST_ROUNDS=$(or $(ROUNDS),40) $(DEPLOYMENTS) --nocapture gateways::history::
 	$(INTEROP) gateway::
 
+# Building the examples also checks them, with tsc and go vet.
+.PHONY: examples-test
+examples-test: system bitcoind build
+	for language in python typescript go; do $(SCRIPTS)/example.sh $$language >/dev/null || exit; done
+	$(PLAIN) $(DEPLOYMENTS) --include-ignored gateways::examples::
+
 .PHONY: interop limits-test
 interop: bitcoind build
 	$(if $(filter-out lnd cln eclair,$(ONLY)),$(error ONLY must be lnd, cln or eclair))

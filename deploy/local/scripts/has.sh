@@ -39,6 +39,7 @@ case $1 in
 
   # `make tools` installs these.
   balanceofsatoshis | lightning | ln-service) "$scripts/npm.sh" "$1" --find ;;
+  example-python) "$scripts/example.sh" python --find ;;
   grpc | lnbits | nutshell) "$scripts/python.sh" "$1" --find ;;
   moto | patroni) "$scripts/$1.sh" --find ;;
   p11-kit-server) "$scripts/p11-kit.sh" ;;

@@ -44,6 +44,7 @@ check upgrades "upgrade-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check database database-test THREADS=3
 check recoveries recoveries
 check clients gateway-test KILLS=5 ROUNDS=10
+check examples examples-test
 check packages package-test
 check layout layout-test ONLY=short
 check year "year-test FROM=$LAST_RELEASE" FROM PROGRAMS
@@ -167,6 +168,7 @@ lacks() {
       lacks_program lnd HOLDFAST_LND
       lacks_program charge-lnd HOLDFAST_CHARGE_LND
       [ -f "${HOLDFAST_RTL:-}" ] || echo "Ride The Lightning's rtl.js in HOLDFAST_RTL" ;;
+    examples) command -v go >/dev/null || echo 'Go 1.26 or newer on PATH' ;;
     upgrades) [ -n "${PROGRAMS:-}" ] || lacks_release ;;
     long | chaos | day | packages | layout) lacks_root ;;
     year | stack) lacks_root; lacks_release ;;
@@ -176,7 +178,7 @@ lacks() {
 }
 
 lacks_program() { command -v "${!2:-$1}" >/dev/null || echo "$1 on PATH or in $2"; }
-lacks_python() { [[ $(python3 --version 2>&1) == 'Python 3.1'[012].* ]] || echo 'Python 3.10, 3.11 or 3.12 for LNbits'; }
+lacks_python() { [[ $(python3 --version 2>&1) == 'Python 3.1'[12].* ]] || echo 'Python 3.11 or 3.12 for LNbits and the examples'; }
 lacks_release() { git cat-file -e "$LAST_RELEASE" 2>/dev/null || echo "the commit $LAST_RELEASE"; }
 lacks_root() { unshare --mount --net true 2>/dev/null || echo 'root, with the right to create namespaces'; }
 lacks_x86() { [ "$(uname -m)" = x86_64 ] || echo 'an x86-64 machine'; }

@@ -17,3 +17,4 @@ try moto.sh
 for tool in p11-kit patroni vault; do try "$tool.sh"; done
 for client in grpc lnbits nutshell; do try python.sh "$client"; done
 for client in balanceofsatoshis lightning ln-service; do try npm.sh "$client"; done
+try example.sh python

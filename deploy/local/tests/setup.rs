@@ -68,10 +68,15 @@ fn make_test_installs_nothing_that_only_the_other_tests_need() {
     let apt = r#"lacks 'chromium|etcd-server|gdb|npm|prometheus|tor'
         fake apt-get 'case $* in *--yes*) echo "$@" >installed ;; esac'"#;
     expect(&format!("{apt}; system.sh test && cat installed"), 0, "--no-remove --yes gdb\n");
-    let tools = r#"for tool in moto npm p11-kit patroni python vault; do fake $tool.sh "echo $tool >>~/installed"; done
+    let tools = r#"for tool in example moto npm p11-kit patroni python vault
+        do fake $tool.sh "echo $tool >>~/installed"; done
         mv bin/*.sh deploy/local/scripts"#;
     expect(&format!("{tools}; tools.sh test; echo got $(cat installed)."), 0, "got moto.");
-    expect(&format!("{tools}; tools.sh; echo got $(uniq installed)."), 0, "got moto p11-kit patroni vault python npm.");
+    expect(
+        &format!("{tools}; tools.sh; echo got $(uniq installed)."),
+        0,
+        "got moto p11-kit patroni vault python npm example.",
+    );
 }
 
 #[test]
