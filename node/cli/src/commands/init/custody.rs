@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use holdfast_custody_config::CustodyConfig;
+use holdfast_custody_config::{CustodyConfig, VaultCustody, VaultLogin};
 use holdfast_input::config::Document;
 use serde::Deserialize;
 use toml::Value;
@@ -43,7 +43,7 @@ impl Description {
                 "run `sudo ./install.sh --no-keys`, and then `holdfast-signer init` with credentials of InitRole"
                     .into(),
             ],
-            Some(CustodyConfig::Vault(_)) => vec![vault_login()],
+            Some(CustodyConfig::Vault(vault)) => vec![vault_login(&vault), vault_sealing(&vault)],
         }
     }
 
@@ -69,7 +69,7 @@ impl Description {
             ],
             Some(CustodyConfig::AwsKms(_)) => vec![aws_role(), copy_seed],
             Some(CustodyConfig::AwsSecretsManager(_)) => vec![aws_role()],
-            Some(CustodyConfig::Vault(_)) => vec![vault_login(), copy_seed],
+            Some(CustodyConfig::Vault(vault)) => vec![vault_login(&vault), copy_seed],
         }
     }
 
@@ -79,6 +79,7 @@ impl Description {
             Some(CustodyConfig::Pkcs11(token)) => {
                 format!("prepare the token {}, with the PIN in {}", token.token, token.pin_file.display())
             }
+            Some(CustodyConfig::Vault(vault)) => format!("{}; {}", vault_login(&vault), vault_sealing(&vault)),
             _ => "give the machine access to the new one".into(),
         };
         vec![
@@ -113,8 +114,16 @@ impl Description {
     }
 }
 
-fn vault_login() -> String {
-    "give the machine a login to Vault's Transit key: docs/how-to/custody/vault.md".into()
+fn vault_login(VaultCustody { mount, key, login, .. }: &VaultCustody) -> String {
+    let uses = match login {
+        VaultLogin::AppRole { .. } => ", and give its secret id unlimited uses",
+        VaultLogin::Token { .. } | VaultLogin::Certificate { .. } => "",
+    };
+    format!("in Vault, allow the login `update` on {mount}/decrypt/{key}{uses} (docs/how-to/custody/vault.md)")
+}
+
+fn vault_sealing(VaultCustody { mount, key, .. }: &VaultCustody) -> String {
+    format!("create that key, and until it has sealed the seed, also allow `update` on {mount}/datakey/plaintext/{key}")
 }
 
 fn aws_role() -> String {

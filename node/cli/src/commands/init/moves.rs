@@ -21,7 +21,7 @@ pub fn keep_old_custody(folder: &Path, new: &str) -> Result<Option<String>, Fail
         |file: &Path| file.file_name()?.to_str()?.strip_prefix("signer.old-")?.strip_suffix(".toml")?.parse().ok();
     let newest: Option<u32> = entries(folder)?.iter().filter_map(|file| number_of(file)).max();
     let mut old: Table = read_optional(&folder.join("signer.toml"))?.parse().unwrap_or_default();
-    if place_of_seed(&old).is_none() || place_of_seed(&old) == place_of_seed(&new.parse().unwrap_or_default()) {
+    if !must_move(&old, &new.parse().unwrap_or_default()) {
         return Ok(newest.map(name));
     }
     let kept = name(newest.unwrap_or(0).saturating_add(1));
@@ -39,11 +39,23 @@ pub fn keep_old_custody(folder: &Path, new: &str) -> Result<Option<String>, Fail
     Ok(Some(kept))
 }
 
-/// Returns `[custody]` without the keys that only say how to log in, or how patiently.
+/// A Vault cluster can gain and lose members. It is another one only if none of its addresses remains.
+fn must_move(old: &Table, new: &Table) -> bool {
+    fn addresses(settings: &Table) -> Option<&Vec<Value>> {
+        settings.get("custody")?.get("vault")?.get("addresses")?.as_array()
+    }
+    let is_other_vault =
+        addresses(old).zip(addresses(new)).is_some_and(|(old, new)| !old.iter().any(|address| new.contains(address)));
+    is_other_vault || old.contains_key("custody") && place_of_seed(old) != place_of_seed(new)
+}
+
+/// Returns `[custody]` without the keys that only say how to connect and log in, or how patiently.
 fn place_of_seed(settings: &Table) -> Option<Table> {
     let mut custody = settings.get("custody")?.as_table()?.clone();
     for backend in custody.iter_mut().filter_map(|(_, backend)| backend.as_table_mut()) {
-        backend.retain(|key, _| !key.ends_with("_file") && !matches!(key, "module" | "sessions" | "timeout_ms"));
+        backend.retain(|key, _| {
+            !key.ends_with("_file") && !matches!(key, "addresses" | "login" | "module" | "sessions" | "timeout_ms")
+        });
     }
     Some(custody)
 }

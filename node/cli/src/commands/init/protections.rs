@@ -144,6 +144,8 @@ impl Change<'_> {
         match key {
             ["listen"] | ["bitcoind", "login_file"] => true,
             ["custody", _, "passphrase_file" | "pin_file" | "sessions" | "timeout_ms"] => true,
+            ["custody", "vault", "login", _] => true,
+            ["custody", "vault", "addresses"] => self.only_removes(),
             // Without the list, every operator has the right.
             ["operators" | "approvers"] => self.before.is_none() || self.after.is_some() && self.only_removes(),
             ["daily_orders_sat", _] => self.before.is_none() || self.falls(),
@@ -329,6 +331,12 @@ mod tests {
             ("signer", "bitcoind.url = 'a:1'", ""),
             ("signer", "guard.backend = 'postgres'", ""),
             ("signer", "guard.postgres.ca_file = 'ca'", ""),
+            ("signer", "custody.vault.ca_file = 'ca'", ""),
+            (
+                "signer",
+                "custody.vault.addresses = ['https://a']",
+                "custody.vault.addresses = ['https://a', 'https://b']",
+            ),
             ("node", "", "channels.max_push_sat = 5000000"),
             ("node", "channels.max_capacity_sat = 100000", "channels.max_capacity_sat = 900000"),
             ("node", "channels.min_capacity_sat = 900000", "channels.min_capacity_sat = 100000"),

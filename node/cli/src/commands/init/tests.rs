@@ -252,6 +252,9 @@ pub const TOKEN: &str =
 pub const KMS: &str =
     "backend = 'aws-kms'\naws-kms = { key = 'alias/ours', account = '111122223333', timeout_ms = '9' }";
 
+pub const VAULT: &str = "backend = 'vault'\n[signer.custody.vault]\naddresses = ['https://a:8200']\nkey = 'ours'\n\
+    login = { method = 'approle', role_id = 'signer', secret_id_file = '/pin' }";
+
 /// Describes two signers and a gateway, whose databases exist already.
 pub fn with_custody(custody: &str) -> String {
     format!(
@@ -271,6 +274,7 @@ fn custody_that_a_signer_would_refuse_stops_a_new_node_and_warns_an_older_one() 
         ("aws-kms.key = 'alias/ours'".into(), "missing field `backend`"),
         (KMS.replace("key = 'alias/ours', ", ""), "missing field `key`"),
         (KMS.replace("account = '111122223333', ", ""), "does not name its AWS account"),
+        (VAULT.replace("https", "http"), "https"),
         (TOKEN.replace("pkcs11:token=", ""), "must begin with `pkcs11:`"),
         (format!("{TOKEN}\n[machine.two.signer.custody]\n{KMS}"), "of two: [custody.pkcs11] does nothing"),
     ] {
@@ -292,6 +296,7 @@ fn the_steps_name_all_that_each_backend_needs() {
         (TOKEN, vec!["pkcs11:token=ours, with the PIN in /pin", "can never leave it"], vec!["clone", seed]),
         (KMS, vec!["SignerRole", "InitRole"], vec!["SignerRole", seed]),
         (secret.as_str(), vec!["SignerRole", "InitRole"], vec!["SignerRole"]),
+        (VAULT, vec!["unlimited uses", "transit/datakey/plaintext/ours"], vec!["transit/decrypt/ours", seed]),
         (file, vec![], vec![seed]),
         (elsewhere.as_str(), vec![], vec!["/usb/seed.sealed from one to /usb/seed.sealed"]),
     ] {

@@ -168,3 +168,23 @@ fn a_change_of_custody_keeps_the_old_settings_and_pin_and_prints_the_move() {
     assert!(init(&folder, &with_custody(&KMS.replace("ours", "other"))).unwrap().text.contains("signer.old-2.toml"));
     assert_eq!(settings(&folder, "one/signer.old-1.toml")["custody"]["backend"], "pkcs11");
 }
+
+#[test]
+fn only_another_key_or_another_vault_moves_the_seed() {
+    for (before, after, moves) in [
+        ("'https://a:8200'", "'https://b:8200', 'https://a:8200'", false),
+        ("method = 'approle', role_id = 'signer', secret_id_file", "method = 'token', token_file", false),
+        ("https://a", "https://b", true),
+        ("'ours'", "'other'", true),
+    ] {
+        let folder = tempfile::tempdir().unwrap();
+        fs::write(folder.path().join("secret-id"), "1234").unwrap();
+        let vault = VAULT.replace("/pin", "secret-id");
+        init(&folder, &with_custody(&vault)).unwrap();
+        // `install.sh` knows by this name that a new one needs no restart.
+        assert_eq!(read(&folder, "two/signer/custody-vault-login-secret_id"), "1234");
+
+        let said = init(&folder, &with_custody(&vault.replace(before, after))).unwrap().text;
+        assert_eq!(said.contains("--move-seed"), moves, "{after}: {said}");
+    }
+}
