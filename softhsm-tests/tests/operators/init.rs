@@ -32,12 +32,12 @@ async fn p7_groups_grow_and_shrink_until_no_first_address_remains_and_no_payment
     let (mut replicas, mut fronts) = (Vec::new(), Vec::new());
     cloud.grow(&mut replicas, "node", 2).await.unwrap();
     cloud.grow(&mut fronts, "front", 2).await.unwrap();
-    cloud.open_channel().await.unwrap();
+    open_channel(&around, async |arguments| cloud.cli(arguments).await).await.unwrap();
 
     let (paid, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let pay = async || {
+    let keep_paying = async || {
         while !is_over.load(SeqCst) {
-            cloud.pay().await.unwrap();
+            pay(&around, async |arguments| cloud.cli(arguments).await).await.unwrap();
             paid.fetch_add(1, SeqCst);
         }
     };
@@ -69,7 +69,7 @@ async fn p7_groups_grow_and_shrink_until_no_first_address_remains_and_no_payment
         payments_go_on().await;
         is_over.store(true, SeqCst);
     };
-    tokio::join!(pay(), pay(), scale);
+    tokio::join!(keep_paying(), keep_paying(), scale);
 
     let names = async || {
         let listed = cloud.cli(&["front", "list"]).await?;
@@ -211,38 +211,39 @@ impl<'a> Cloud<'a> {
         let launch = self.on(&self.operator, "laptop", &command);
         Ok(serde_json::from_str(&tokio::task::spawn_blocking(move || launch.run()).await??)?)
     }
+}
 
-    async fn open_channel(&self) -> Result<()> {
-        let (alice, bitcoind) = (self.around.counterparty("alice"), self.around.bitcoind());
-        let address = self.cli(&["address"]).await?["address"].as_str().context("an address")?.parse::<Address<_>>()?;
-        let coins = [address.assume_checked(), alice.new_address().await?].map(|to| (to, Amount::from_sat(20_000_000)));
-        bitcoind.pay(&coins).await?;
-        self.around.mine(1).await?;
-        let peer = format!("{}@{}", alice.node_id(), alice.address());
-        let has_coins = async || {
-            let balance = self.cli(&["balance"]).await?;
-            Ok(Probe::when(balance["onchain_confirmed_sat"].as_i64() > Some(0), (), || balance.to_string()))
-        };
-        self.around.wait_for("our coins", PROMPT, has_coins).await?;
+/// Funds the node, and opens a channel to alice. `cli` runs `holdfast --json` as its operator.
+pub async fn open_channel(around: &Deployment, cli: impl AsyncFn(&[&str]) -> Result<Value>) -> Result<()> {
+    let (alice, bitcoind) = (around.counterparty("alice"), around.bitcoind());
+    let address = cli(&["address"]).await?["address"].as_str().context("an address")?.parse::<Address<_>>()?;
+    let coins = [address.assume_checked(), alice.new_address().await?].map(|to| (to, Amount::from_sat(20_000_000)));
+    bitcoind.pay(&coins).await?;
+    around.mine(1).await?;
+    let peer = format!("{}@{}", alice.node_id(), alice.address());
+    let has_coins = async || {
+        let balance = cli(&["balance"]).await?;
+        Ok(Probe::when(balance["onchain_confirmed_sat"].as_i64() > Some(0), (), || balance.to_string()))
+    };
+    around.wait_for("our coins", PROMPT, has_coins).await?;
 
-        self.cli(&["channel", "open", &peer, "5000000sat"]).await?;
-        self.around.bury_funding(alice, |_| true).await?;
-        let usable = async || {
-            let listed = self.cli(&["channel", "list"]).await?;
-            let is_usable = listed["channels"][0]["usable"] == true && alice.channels().iter().any(|one| one.is_usable);
-            Ok(Probe::when(is_usable, (), || listed.to_string()))
-        };
-        self.around.wait_for("the channel", 2 * PROMPT, usable).await
-    }
+    cli(&["channel", "open", &peer, "5000000sat"]).await?;
+    around.bury_funding(alice, |_| true).await?;
+    let usable = async || {
+        let listed = cli(&["channel", "list"]).await?;
+        let is_usable = listed["channels"][0]["usable"] == true && alice.channels().iter().any(|one| one.is_usable);
+        Ok(Probe::when(is_usable, (), || listed.to_string()))
+    };
+    around.wait_for("the channel", 2 * PROMPT, usable).await
+}
 
-    async fn pay(&self) -> Result<()> {
-        let alice = self.around.counterparty("alice");
-        let invoice = alice.invoice(AMOUNT_MSAT, "load").await?;
-        let payment = self.cli(&["pay", &invoice]).await?;
-        ensure!(payment["status"] == "succeeded", "{payment}");
-        let hash = PaymentHash(*invoice.parse::<Bolt11Invoice>().ok().context("an invoice")?.payment_hash().as_ref());
-        let received_msat = self.around.explain(alice.await_received_msat(hash, PROMPT).await)?;
-        ensure!(received_msat == [AMOUNT_MSAT], "alice has received {received_msat:?}");
-        Ok(())
-    }
+pub async fn pay(around: &Deployment, cli: impl AsyncFn(&[&str]) -> Result<Value>) -> Result<()> {
+    let alice = around.counterparty("alice");
+    let invoice = alice.invoice(AMOUNT_MSAT, "load").await?;
+    let payment = cli(&["pay", &invoice]).await?;
+    ensure!(payment["status"] == "succeeded", "{payment}");
+    let hash = PaymentHash(*invoice.parse::<Bolt11Invoice>().ok().context("an invoice")?.payment_hash().as_ref());
+    let received_msat = around.explain(alice.await_received_msat(hash, PROMPT).await)?;
+    ensure!(received_msat == [AMOUNT_MSAT], "alice has received {received_msat:?}");
+    Ok(())
 }

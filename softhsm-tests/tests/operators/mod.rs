@@ -15,6 +15,7 @@ mod pages;
 mod python_client;
 mod standard;
 mod tutorial;
+mod vault;
 
 use std::process::Output;
 
