@@ -59,12 +59,14 @@ async fn beside_lnd() -> Result<()> {
     let builds = contest::builds()?;
     let mut ratios = vec![(Vec::new(), Vec::new()); builds.len()];
     for round in 1..=rounds {
+        let mut ours = Vec::new();
+        for (_, programs) in &builds {
+            ours.push(holdfasts(programs, load).await?);
+        }
         let base = lnds(load).await?;
         println!("{round:3} {:<16} {} | {}", "LND on its disk", base.of_node(&base), base.of_client_and_idle());
-        for ((name, programs), (rates, costs)) in builds.iter().zip(&mut ratios) {
-            let (sums, commits) = holdfasts(programs, load).await?;
+        for (((name, _), sums), (rates, costs)) in builds.iter().zip(ours).zip(&mut ratios) {
             println!("{round:3} {name:<16} {} | {}", sums.of_node(&base), sums.of_client_and_idle());
-            println!("    commits for each payment, of the payer and the payee: {commits:.2?}");
             rates.push(sums.rate() / base.rate());
             costs.push(sums.node_ms() / base.node_ms());
         }
@@ -79,8 +81,7 @@ async fn beside_lnd() -> Result<()> {
     Ok(())
 }
 
-/// Also returns each node's commits for a payment.
-async fn holdfasts(programs: &Programs, load: Load) -> Result<(Sums, [f64; 2])> {
+async fn holdfasts(programs: &Programs, load: Load) -> Result<Sums> {
     let payer = contest::install(programs.clone()).await?;
     let payee = contest::install(programs.clone()).await?;
     // Each has a bitcoind of its own. The longer chain wins.
@@ -121,9 +122,11 @@ async fn holdfasts(programs: &Programs, load: Load) -> Result<(Sums, [f64; 2])> 
     let from = Rest::with_role(&gateways[0], "spend", &[])?;
     let to = Rest::with_role(&gateways[1], "spend", &[])?;
     let before = [batches(&payer).await?, batches(&payee).await?];
-    let sums = race(&measured, &from, &to, load).await?;
+    let sums = race("Holdfast", &measured, &from, &to, load).await?;
     let after = [batches(&payer).await?, batches(&payee).await?];
-    Ok((sums, [0, 1].map(|at| (after[at] - before[at]) / f64::from(load.count))))
+    let commits = [0, 1].map(|at| (after[at] - before[at]) / f64::from(load.count));
+    println!("    commits for each payment, of the payer and the payee: {commits:.2?}");
+    Ok(sums)
 }
 
 async fn lnds(load: Load) -> Result<Sums> {
@@ -153,10 +156,10 @@ async fn lnds(load: Load) -> Result<Sums> {
     }
     let programs = vec![&payer.daemon().process, &payee.daemon().process];
     let measured = Measured { programs, postgres: Vec::new(), hub: None };
-    race(&measured, &contest::rest(&*payer)?, &contest::rest(&*payee)?, load).await
+    race("LND", &measured, &contest::rest(&*payer)?, &contest::rest(&*payee)?, load).await
 }
 
-async fn race(measured: &Measured<'_>, from: &Rest, to: &Rest, load: Load) -> Result<Sums> {
+async fn race(name: &str, measured: &Measured<'_>, from: &Rest, to: &Rest, load: Load) -> Result<Sums> {
     let first = async || pay(from, to, load.amount_msat).await.map(Probe::Ready).map_err(unanswered);
     wait_for("the first payment", SOON, first).await?;
     let payments = async {
@@ -164,7 +167,7 @@ async fn race(measured: &Measured<'_>, from: &Rest, to: &Rest, load: Load) -> Re
         let outcomes: Vec<Result<Duration>> = payments.buffer_unordered(WORKERS).collect().await;
         let (paid, failed): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
         if let Some(Err(first)) = failed.first() {
-            println!("    {} payments of the next line have failed, the first with: {first:#}", failed.len());
+            println!("    {} payments of {name} have failed, the first with: {first:#}", failed.len());
         }
         ensure!(!paid.is_empty(), "no payment has succeeded");
         paid.into_iter().collect()
