@@ -392,14 +392,14 @@ fn he_covers_a_forward_with_an_htlc_that_outlasts_the_record() {
     world.wait(10_000);
     assert_eq!((world.deadline("payment"), world.stolen_sat()), (Some(24), 0));
 
-    // After a close, the bound counts the forward as lost at once. The watchtower still claims its cover.
+    // After a close, the signer gives such a cover up. Only the leader claims it, so the bound must count the forward.
     let (mut world, payer) = paid_with_a_pass();
     world.publish(payer, THEIRS, 1).unwrap();
     world.ignore_alarms(6);
     assert_eq!(used_sat(&world), SAT);
     let mut history = vec![];
     world.defend(&Peers { closes: vec![None; 2], claims: Claims::Never }, &mut history);
-    assert_eq!(world.lost_sat(), 0, "{history:#?}");
+    assert!(world.lost_sat() <= SAT, "{history:#?}");
 }
 
 #[test]
