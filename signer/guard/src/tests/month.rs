@@ -52,7 +52,8 @@ fn p9_a_month_at_a_steady_rate_fills_no_record() {
     // A sample makes only every nth payment. It shows that the records stop growing, but not that the full rate fits.
     let sample = setting("SAMPLE", 1);
     // A smaller quota makes smaller batches. With the whole one, a sample would take weeks to fill the first ones.
-    let records_mb = RulesConfig::default().max_records_mb * rate.div_ceil(USUAL_RATE) / sample.isqrt();
+    let scale = rate.div_ceil(USUAL_RATE);
+    let records_mb = RulesConfig::default().max_records_mb * scale.div_ceil(sample) / (sample / scale).max(1).isqrt();
     // A signer archives every two minutes, so doing it every hour only makes the records fuller.
     let per_hour = u64::from(rate) * 3600 / u64::from(sample) / 3 * 3;
     assert!(per_hour > 0, "SAMPLE={sample} leaves no payments of RATE={rate}: lower it");
