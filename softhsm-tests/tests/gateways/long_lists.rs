@@ -79,7 +79,10 @@ async fn forwards_are_paged_from_the_oldest_and_expired_invoices_are_not_pending
     }
     assert_ne!(number(&tracked[0]["htlcs"][0]["route"]["hops"][0]["chan_id"]), 0);
     let before = [calls("ListPayments").await? + 1.0, calls("GetPayment").await?];
-    assert_eq!(rest.get("/v1/payments?include_incomplete=true").await?["payments"], json!(tracked));
+    assert_eq!(
+        rest.get("/v1/payments?include_incomplete=true&reversed=true&max_payments=3").await?["payments"],
+        json!(tracked)
+    );
     assert_eq!([calls("ListPayments").await?, calls("GetPayment").await?], before, "a page with routes is one call");
     Ok(())
 }
