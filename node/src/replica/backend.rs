@@ -2,7 +2,7 @@
 
 use std::{
     sync::{Arc, PoisonError},
-    time::{Duration, Instant},
+    time::{Duration, Instant, SystemTime},
 };
 
 use async_trait::async_trait;
@@ -23,7 +23,7 @@ use holdfast_payments::{
 use holdfast_proto::{
     error::Error,
     node::{
-        Word, count, duration, signed, timestamp,
+        Word, count, duration, signed, timestamp, unix_ms,
         v1::{self, list_payments_request::Start},
     },
     scope::Scope,
@@ -394,7 +394,12 @@ impl Backend for Replica {
     }
 
     async fn ledger_cursor_at(&self, since: prost_types::Timestamp) -> Result<LedgerCursor, Error> {
-        Ok(self.reader.ledger_cursor_at(time("since", Some(since))?.unwrap_or(0)).await?)
+        let since_ms = time("since", Some(since))?.unwrap_or(0);
+        if since_ms > unix_ms(&SystemTime::now().into()) {
+            let why = "is in the future, so its first entry is not known yet: ask again then, or give an earlier time";
+            return Err(Error::misuse("since", why));
+        }
+        Ok(self.reader.ledger_cursor_at(since_ms).await?)
     }
 
     async fn ledger_end(&self) -> Result<(LedgerCursor, i64), Error> {

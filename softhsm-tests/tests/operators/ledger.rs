@@ -81,7 +81,8 @@ async fn the_ledger_notices_one_millisatoshi_and_opens_on_an_old_node() {
 async fn a_job_gets_each_entry_once_and_a_month_adds_up_to_its_closing_balance() {
     let scene = Scene::empty().await.unwrap();
     scene.ledger_is_equal().await.unwrap();
-    let rest = Rest::with_role(&scene.start_gateway("gateway", "").await.unwrap(), "read", &[]).unwrap();
+    let gateway = scene.start_gateway("gateway", "").await.unwrap();
+    let rest = Rest::with_role(&gateway, "read", &[]).unwrap();
     // Entry n moves n msat, n hours after the year began. But every third one is dated five hours back.
     let hour = |n: i64| if n % 3 == 0 { n - 5 } else { n };
     let change = |n: i64| [n, n, -n, 0][n as usize % 4];
@@ -124,6 +125,12 @@ async fn a_job_gets_each_entry_once_and_a_month_adds_up_to_its_closing_balance()
     assert!(scene.ok(&["ledger", "list"]).get("cursor").is_none());
     let lost = scene.fails(&["ledger", "list", "--after", "9000000000000000-4000000000000"]);
     assert!(lost.contains(&format!("continue after {}", text(&page["cursor"]))), "{lost}");
+    for command in
+        [&["list", "--since"][..], &["export", "--balances", "--until"], &["export", "--balances", "--since"]]
+    {
+        let refusal = scene.fails(&[&["ledger"][..], command, &["2999-01-01"]].concat());
+        assert!(refusal.contains("in the future"), "{command:?}: {refusal}");
+    }
     for query in ["after=", "after=17", "after=0&since=2020-02-01T00:00:00Z", "after=0&include_balance=true"] {
         let (status, answer) = rest.call(&format!("GET /holdfast/v1/ledger?{query}"), Value::Null).await.unwrap();
         assert_eq!(status, 400, "{query}: {answer}");

@@ -2,7 +2,10 @@
 
 mod labels;
 
-use std::io::{self, Write};
+use std::{
+    io::{self, Write},
+    time::SystemTime,
+};
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::node::{unix_ms, v1};
@@ -115,6 +118,13 @@ async fn export(cluster: &Cluster, options: &Export, out: impl Write) -> Result<
         return Err(Failure::new(
             Exit::Usage,
             "--until must be later than --since: it names the first moment to leave out",
+        ));
+    }
+    let now_ms = unix_ms(&SystemTime::now().into());
+    if options.balances && options.until.or(options.since).is_some_and(|when| unix_ms(&when.0) > now_ms) {
+        return Err(Failure::new(
+            Exit::Usage,
+            "--balances cannot show a time in the future: to end with today's balance, give a past --since and no --until",
         ));
     }
     let time = |entry: &v1::LedgerEntry| entry.create_time.as_ref().map_or(0, unix_ms);
