@@ -165,6 +165,9 @@ COMMENT ON FUNCTION holdfast.apply_effects IS 'Writes the effects of a batch as 
 CREATE OR REPLACE FUNCTION holdfast.apply_effect(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN
     CASE e->>'effect'
+    WHEN 'payment', 'payment-key', 'payment-part' THEN
+        -- A batch that waits while this file is installed goes on in the commit_batch of 0.8, which brings each effect here.
+        PERFORM holdfast.apply_effects(jsonb_build_array(e));
     WHEN 'key-released' THEN
         DELETE FROM holdfast.payment_keys WHERE key = e->>'key';
     WHEN 'offer-created' THEN
@@ -217,7 +220,7 @@ BEGIN
     END CASE;
 END
 $$;
-COMMENT ON FUNCTION holdfast.apply_effect IS 'Writes one effect that belongs to no round; part of apply_effects.';
+COMMENT ON FUNCTION holdfast.apply_effect IS 'Writes one effect; apply_effects calls it for those that belong to no round.';
 
 CREATE OR REPLACE FUNCTION holdfast.lock_out_batches() RETURNS bigint LANGUAGE plpgsql AS $$
 DECLARE

@@ -55,15 +55,21 @@ END
 $$;
 
 -- Returns the verdict, or "refused".
-CREATE FUNCTION commit_to(schema text, effects jsonb, announced bytea[], demands_receipts boolean) RETURNS text LANGUAGE plpgsql AS $$
+CREATE FUNCTION commit_to(schema text, batch integer, effects jsonb, announced bytea[]) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
+    demands_receipts boolean := batch % 50 < 35;
+    -- A batch that has begun before the migration calls apply_effect for each effect.
+    spans_migration boolean := batch % 10 = 3;
     verdict text;
 BEGIN
     EXECUTE format(CASE WHEN demands_receipts THEN 'INSERT INTO %I.receipt_demand VALUES (true) ON CONFLICT DO NOTHING'
         ELSE 'SELECT %I.end_receipt_demand(0)' END, schema);
     EXECUTE format($call$SELECT verdict FROM %1$I.commit_batch(0, (SELECT sequence + 1 FROM %1$I.last_batch), NULL, NULL, '{}', '{}',
         '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{}', '{ledger-short-ids}', '{""}', '{1x1x1}', '{channel}', $1)$call$, schema)
-        INTO verdict USING effects;
+        INTO verdict USING CASE WHEN NOT spans_migration THEN effects END;
+    IF spans_migration THEN
+        EXECUTE format('SELECT %I.apply_effect(e) FROM jsonb_array_elements($1) AS e', schema) USING effects;
+    END IF;
     EXECUTE format('SELECT %I.announce_payments(0, $1)', schema) USING announced;
     RETURN verdict;
 EXCEPTION WHEN raise_exception THEN
@@ -83,8 +89,8 @@ DECLARE
         ) AS generated (effect)
         WHERE NOT is_large OR effect->>'kind' IS DISTINCT FROM 'offer');
     announced bytea[] := ARRAY(SELECT id_of(n) FROM generate_series(first - 30, first + 8) AS n WHERE batch % 7 = 0 AND random() < 0.7);
-    expected text := commit_to('former', effects, announced, batch % 50 < 35);
-    verdict text := commit_to('holdfast', effects, announced, batch % 50 < 35);
+    expected text := commit_to('former', batch, effects, announced);
+    verdict text := commit_to('holdfast', batch, effects, announced);
     name text;
     difference text;
 BEGIN
