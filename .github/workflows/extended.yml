@@ -20,7 +20,8 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        # `ci` has its own workflow. `interop` and `clients` need other Lightning nodes, which no target installs.
+        # `ci` has its own workflow. `interop` and `clients` need other Lightning nodes, and `examples` needs Go,
+        # which no target installs.
         check:
           - advisories
           - long
