@@ -171,22 +171,24 @@ impl Call {
                 .map(|it| (it.channel_id, it.short_channel_id))
         };
         let ask = || async { Ok(named(call.channels(false).await?).collect()) };
+        let mut known: Arc<ShortIds> = Arc::default();
         let read = async {
-            let mut open = self.gateway.short_ids.get(Duration::MAX, ask()).await?;
-            if !wanted.clone().all(|id| open.contains_key(id)) {
-                open = self.gateway.short_ids.get(POLL, ask()).await?;
+            known = self.gateway.short_ids.get(Duration::MAX, ask()).await?;
+            if !wanted.clone().all(|id| known.contains_key(id)) {
+                known = self.gateway.short_ids.get(POLL, ask()).await?;
             }
-            let others = wanted.filter(|id| id.len() == 64 && !open.contains_key(*id));
+            let others = wanted.filter(|id| id.len() == 64 && !known.contains_key(*id));
             let others = call.channels_among(others.cloned().collect()).await?;
             if !others.is_empty() {
-                Arc::make_mut(&mut open).extend(named(others));
+                Arc::make_mut(&mut known).extend(named(others));
             }
-            Ok::<_, Status>(open)
+            Ok::<_, Status>(())
         };
-        match payments.iter().all(|it| it.parts.is_empty()) {
-            true => Arc::default(),
-            false => tokio::time::timeout(POLL, read).await.ok().and_then(Result::ok).unwrap_or_default(),
+        if payments.iter().any(|it| !it.parts.is_empty()) {
+            // If a lookup fails or is late, the ids from the earlier ones still count.
+            let _ = tokio::time::timeout(POLL, read).await;
         }
+        known
     }
 
     /// Each check encodes all channels, so readers cause no more of them than the leader makes by itself.
