@@ -118,10 +118,11 @@ impl Intake {
         work()
     }
 
-    /// One page of the graph. Blocks, unless it is about one node or channel: that needs no walk.
+    /// One page of the graph. Blocks, unless it is about the nodes or the channel that the request names: that needs no walk.
     pub fn describe(&self, request: &DescribeGraphRequest) -> Result<DescribeGraphResponse, Error> {
         let page = || super::graph::describe(&self.graph.read_only(), request);
-        if request.node_id.is_empty() && request.short_channel_id.is_empty() { self.exclusively(page) } else { page() }
+        let walks = request.node_id.is_empty() && request.node_ids.is_empty() && request.short_channel_id.is_empty();
+        if walks { self.exclusively(page) } else { page() }
     }
 
     /// Takes the channels that a block has closed from the fronts. The graph keeps them until [`Self::forget_closed`].
