@@ -3,7 +3,7 @@
 # shellcheck disable=SC2154
 
 stage() { # stage <package> <folder of programs> <prefix, such as ROOT/usr>
-  local name=$1 programs=$2 prefix=$3 service
+  local name=$1 programs=$2 prefix=$3 service page
   install -D -m 644 -t "$prefix/share/doc/$name" "$repository"/LICENSE-{APACHE,MIT}
   case $name in
     holdfast-postgres) stage_folder postgres postgres; return ;;
@@ -15,7 +15,10 @@ stage() { # stage <package> <folder of programs> <prefix, such as ROOT/usr>
       stage_folder ../docs docs
       stage_folder monitoring monitoring
       rm "$prefix"/share/holdfast/monitoring/*_test.yml
-      install -m 644 -t "$prefix/share/holdfast" "$repository/SECURITY.md"
+      # The manual links to these.
+      for page in "$repository"/{SECURITY.md,{deploy/*,node/gateway,proto}/README.md}; do
+        install -D -m 644 "$page" "$prefix/share/holdfast/${page#"$repository"/}"
+      done
       install -D -m 644 -t "$prefix/lib/systemd/system" "$repository"/deploy/systemd/holdfast-export.{service,timer} ;;
   esac
   stage_program
