@@ -12,6 +12,7 @@ use holdfast_signer::{
     custody::{Seed, describe},
     harden::enclosing,
     private_file,
+    seed::sealed::DRAFT_FOLDER,
 };
 
 use super::{directory::Directory, establish::prove, failure::Failure};
@@ -28,7 +29,7 @@ pub fn reseal(
         prove(config, node_id, seed)?;
         return Ok(None);
     };
-    let mut staged = SignerConfig { data_dir: enclosing(&path).join("resealing"), ..config.clone() };
+    let mut staged = SignerConfig { data_dir: enclosing(&path).join(DRAFT_FOLDER), ..config.clone() };
     let draft = staged.data_dir.join("seed.sealed");
     if let CustodyConfig::File(file) = &mut staged.custody {
         file.path.clone_from(&draft);

@@ -159,7 +159,12 @@ impl Node {
         for _ in 0..6 {
             self.site.fails(&RUN, REFUSED, "further attempts would lock the role");
         }
+        let new = Site::new();
+        configure(&new, &settings(&self.vault, Login::AppRole));
+        new.refuses(&["init", "--config", "vault.toml"], REFUSED, "it is spent, expired or revoked");
+        new.fails(&["init", "--config", "vault.toml"], REFUSED, "further attempts would lock the role");
         self.vault.new_secret_id(0).unwrap();
+        new.init("vault");
         self.starts();
     }
 
@@ -175,6 +180,13 @@ impl Node {
         self.site.fails(&RUN, REFUSED, "check `login.mount` and `namespace`");
         configure(&self.site, &certificate.replace("client.key", "token"));
         self.site.fails(&RUN, REFUSED, "has no unencrypted private key");
+        let key = rcgen::KeyPair::generate().unwrap();
+        let mut expired = rcgen::CertificateParams::default();
+        expired.not_after = rcgen::date_time_ymd(2001, 1, 1);
+        self.site.secret("client.pem", expired.self_signed(&key).unwrap().pem().as_bytes());
+        self.site.secret("client.key", key.serialize_pem().as_bytes());
+        configure(&self.site, &certificate.replace(&format!("{}/client", self.vault.folder().display()), "client"));
+        self.site.fails(&RUN, REFUSED, "check its expiry");
         configure(&self.site, &certificate);
         self.vault.root("DELETE", "auth/cert/certs/signer", json!({})).unwrap();
         self.site.fails(&RUN, REFUSED, "Vault refuses the certificate");

@@ -17,6 +17,8 @@ use zeroize::Zeroizing;
 use crate::private_file;
 
 const VERSION: u32 = 1;
+/// The subfolder in which a command prepares a sealed seed that is to replace the one beside it.
+pub const DRAFT_FOLDER: &str = "resealing";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SealedSeed {

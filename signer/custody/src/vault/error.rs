@@ -17,7 +17,10 @@ pub fn of_login(login: &VaultLogin, answer: &Answer) -> CustodyError {
              unlimited uses",
             secret_id_file.display()
         ),
-        (VaultLogin::Certificate { certificate_file, .. }, StatusCode::BAD_REQUEST) => format!(
+        (
+            VaultLogin::Certificate { certificate_file, .. },
+            StatusCode::BAD_REQUEST | StatusCode::INTERNAL_SERVER_ERROR,
+        ) => format!(
             "Vault refuses the certificate {}: check its expiry and its role, and that no proxy ends TLS before Vault",
             certificate_file.display()
         ),
@@ -63,12 +66,15 @@ fn classify(answer: &Answer, advise: impl FnOnce(&str) -> String) -> CustodyErro
     let status = answer.status.as_u16();
     let quoted = format!("{status} {}", printable(&said));
     let quoted = quoted.trim_end();
+    let refusal = || CustodyError::Wrong(format!("{} ({quoted})", advise(&said)));
     CustodyError::Unavailable(match status {
         503 if said.contains("sealed") => "is sealed: unseal it".into(),
         300..400 => "is a standby that does not forward: list the active server in `addresses` too".into(),
+        // Vault reports an expired or unfit certificate as a fault of its own.
+        500 if said.contains("failed to verify client's certificate") => return refusal(),
         // A timeout, a server that lags, a quota, and the standbys of replication.
         408 | 412 | 429 | 472 | 473 | 500.. => format!("cannot serve now ({quoted})"),
-        _ => return CustodyError::Wrong(format!("{} ({quoted})", advise(&said))),
+        _ => return refusal(),
     })
 }
 

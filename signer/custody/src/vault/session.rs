@@ -46,7 +46,7 @@ pub struct Session<'a> {
 /// Callers may block, with or without a runtime. So the sessions get their own thread and a small runtime.
 pub fn run<T: Send>(
     config: &VaultCustody,
-    refusals: Option<&Refusals>,
+    refusals: &Refusals<'_>,
     work: impl AsyncFn(&Session<'_>) -> Result<T, CustodyError> + Send,
 ) -> Result<T, CustodyError> {
     let sessions = move || {
@@ -67,7 +67,7 @@ pub fn run<T: Send>(
 
 async fn try_each_address<T>(
     config: &VaultCustody,
-    refusals: Option<&Refusals>,
+    refusals: &Refusals<'_>,
     work: impl AsyncFn(&Session<'_>) -> Result<T, CustodyError>,
 ) -> Result<T, CustodyError> {
     let login = Login::read(config)?;
@@ -96,16 +96,16 @@ impl Session<'_> {
         if answer.status.is_success() { Ok(answer) } else { Err(error::of_transit(self.config, &path, &answer)) }
     }
 
-    async fn log_in(&self, secret: &str, refusals: Option<&Refusals>) -> Result<Zeroizing<String>, CustodyError> {
+    async fn log_in(&self, secret: &str, refusals: &Refusals<'_>) -> Result<Zeroizing<String>, CustodyError> {
         let answer = match &self.config.login {
             VaultLogin::Token { .. } => return Ok(Zeroizing::new(secret.to_owned())),
             VaultLogin::AppRole { role_id, mount, .. } => {
-                refusals.map_or(Ok(()), |refusals| refusals.check(self.config, secret))?;
                 let body = json!({"role_id": role_id, "secret_id": secret});
-                let answer = self.post(&format!("auth/{mount}/login"), body).await?;
+                refusals.check(self.config, &body)?;
+                let answer = self.post(&format!("auth/{mount}/login"), body.clone()).await?;
                 // Vault counts only this answer. A role that is locked already gets 403.
-                if let (StatusCode::BAD_REQUEST, Some(refusals)) = (answer.status, refusals) {
-                    refusals.record(self.config, secret);
+                if answer.status == StatusCode::BAD_REQUEST {
+                    refusals.record(self.config, &body);
                 }
                 answer
             }

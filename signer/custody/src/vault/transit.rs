@@ -40,7 +40,7 @@ pub fn open(
     };
     // The configuration chooses the key, because an administrator can move a mount.
     let refusals = Refusals::in_folder(data_dir);
-    let data_key = match session::run(config, Some(&refusals), async |session| decrypt(session, &lock.data_key).await) {
+    let data_key = match session::run(config, &refusals, async |session| decrypt(session, &lock.data_key).await) {
         Err(CustodyError::Wrong(why)) if lock.mount != config.mount || lock.key != config.key => {
             let TransitKey { mount, key, .. } = lock;
             return Err(fail(&format!(
@@ -67,7 +67,7 @@ pub fn import(config: &VaultCustody, network: Network, data_dir: &Path, seed: Se
     let path = data_dir.join(FILE);
     sealed::refuse_existing(&path)?;
     let backend = SeedOnly::new(NAME, &seed)?;
-    let (encrypted, data_key) = session::run(config, None, async |session| {
+    let (encrypted, data_key) = session::run(config, &Refusals::in_folder(data_dir), async |session| {
         let made = session.transit("datakey/plaintext", json!({"bits": 256})).await?;
         let encrypted = made.text("/data/ciphertext")?.to_owned();
         let data_key = data_key(&made)?;
