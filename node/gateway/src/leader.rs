@@ -163,6 +163,9 @@ impl Call {
 
     /// Of the channels that these payments came by. The report of a payment must not wait for them, so some may be missing.
     pub async fn short_ids(&self, payments: &[v1::Payment]) -> Arc<ShortIds> {
+        if payments.iter().all(|it| it.parts.is_empty()) {
+            return Arc::default();
+        }
         let (call, wanted) = (self.for_all(), payments.iter().flat_map(|it| &it.parts).map(|it| &it.channel_id));
         let named = |channels: Vec<v1::Channel>| {
             channels
@@ -184,10 +187,8 @@ impl Call {
             }
             Ok::<_, Status>(())
         };
-        if payments.iter().any(|it| !it.parts.is_empty()) {
-            // If a lookup fails or is late, the ids from the earlier ones still count.
-            let _ = tokio::time::timeout(POLL, read).await;
-        }
+        // If a lookup fails or is late, the ids from the earlier ones still count.
+        let _ = tokio::time::timeout(POLL, read).await;
         known
     }
 
