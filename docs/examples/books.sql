@@ -12,8 +12,30 @@ CREATE TABLE IF NOT EXISTS owners (
 CREATE TABLE IF NOT EXISTS deposits (
     id TEXT PRIMARY KEY,
     customer TEXT NOT NULL,
-    amount_msat INTEGER NOT NULL
+    amount_msat INTEGER NOT NULL,
+    sequence INTEGER NOT NULL
 ) STRICT;
+
+-- Insert each event of a deposit here, with the amount 0 if a reorganisation has removed it. The newest event counts, so a
+-- repeated or late one changes nothing.
+CREATE VIEW IF NOT EXISTS deposit_events (id, hash_or_address, amount_msat, sequence) AS SELECT '', '', 0, 0 WHERE false;
+
+CREATE TRIGGER IF NOT EXISTS newest_event_counts INSTEAD OF INSERT ON deposit_events
+BEGIN
+    INSERT INTO deposits
+    SELECT NEW.id, customer, NEW.amount_msat, NEW.sequence FROM owners WHERE hash_or_address = NEW.hash_or_address
+    ON CONFLICT (id) DO UPDATE SET amount_msat = excluded.amount_msat, sequence = excluded.sequence
+    WHERE excluded.sequence > deposits.sequence;
+END;
+
+-- The scope of the first token, or '' if it had none. Each scope has its own idempotency keys, so a token of another one
+-- would pay the open withdrawals again, or hear that they are unknown.
+CREATE TABLE IF NOT EXISTS scope (name TEXT PRIMARY KEY) STRICT;
+
+CREATE TRIGGER IF NOT EXISTS one_scope BEFORE INSERT ON scope
+BEGIN
+    SELECT RAISE(ABORT, 'the token has another scope than the books: replace it') FROM scope WHERE name != NEW.name;
+END;
 
 -- The id is the idempotency key. The customer pays `fee_msat`, and the node may spend at most that on fees.
 CREATE TABLE IF NOT EXISTS withdrawals (

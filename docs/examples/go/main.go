@@ -4,6 +4,7 @@ package main
 import (
 	"context"
 	"database/sql"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
@@ -34,6 +36,7 @@ type backend struct {
 }
 
 var errBadRequest = errors.New("bad request")
+var scopeCaveat = regexp.MustCompile(`scope ([\w-]+)\x00`)
 
 func main() {
 	if len(os.Args) != 4 {
@@ -41,9 +44,10 @@ func main() {
 	}
 	file := func(name string) string { return filepath.Join(os.Args[1], name) }
 	tls := grpc.WithTransportCredentials(must(credentials.NewClientTLSFromFile(file("tls.cert"), "")))
+	books := must(sql.Open("sqlite", file("books.db")+"?_pragma=busy_timeout(5000)"))
 	b := backend{
-		books:   must(sql.Open("sqlite", file("books.db")+"?_pragma=busy_timeout(5000)")),
-		node:    nodev1.NewNodeClient(must(grpc.NewClient(os.Args[2], tls, withToken(file("token"))))),
+		books:   books,
+		node:    nodev1.NewNodeClient(must(grpc.NewClient(os.Args[2], tls, withToken(file("token"), books)))),
 		webhook: must(webhooks.NewWebhook(must(read(file("webhook.secret"))))),
 	}
 	must(b.books.Exec(must(read(file("books.sql")))))
@@ -54,11 +58,23 @@ func main() {
 }
 
 // withToken reads the token for each call, so that you can replace it. The timeout outlasts the gateway's wait for a leader.
-func withToken(file string) grpc.DialOption {
+func withToken(file string, books *sql.DB) grpc.DialOption {
 	return grpc.WithUnaryInterceptor(func(ctx context.Context, method string, request, reply any,
 		conn *grpc.ClientConn, invoke grpc.UnaryInvoker, options ...grpc.CallOption) error {
 		token, err := read(file)
 		if err != nil {
+			return err
+		}
+		macaroon, err := hex.DecodeString(token)
+		if err != nil {
+			return err
+		}
+		// A macaroon names its scope in a caveat. The books refuse any but their own.
+		scope := ""
+		if caveat := scopeCaveat.FindSubmatch(macaroon); caveat != nil {
+			scope = string(caveat[1])
+		}
+		if _, err := books.Exec("INSERT INTO scope VALUES (?) ON CONFLICT DO NOTHING", scope); err != nil {
 			return err
 		}
 		ctx = metadata.AppendToOutgoingContext(ctx, "authorization", "Bearer "+token)
@@ -149,15 +165,17 @@ func (b backend) receiveEvent(body []byte, headers http.Header) error {
 	if err := (protojson.UnmarshalOptions{DiscardUnknown: true}).Unmarshal(envelope.Data, &event); err != nil {
 		return err
 	}
-	const credit = "INSERT INTO deposits SELECT ?, customer, ? FROM owners WHERE hash_or_address = ? ON CONFLICT DO NOTHING"
+	const record = "INSERT INTO deposit_events VALUES (?, ?, ?, ?)"
 	var err error
 	switch payment, deposit := event.GetPayment(), event.GetDeposit(); event.Kind {
 	case nodev1.EventKind_EVENT_KIND_PAYMENT_SUCCEEDED:
 		if payment.GetDirection() == nodev1.PaymentDirection_PAYMENT_DIRECTION_INBOUND {
-			_, err = b.books.Exec(credit, payment.PaymentHash, payment.GetAmountMsat(), payment.PaymentHash)
+			_, err = b.books.Exec(record, payment.PaymentHash, payment.PaymentHash, payment.GetAmountMsat(), event.Sequence)
 		}
 	case nodev1.EventKind_EVENT_KIND_DEPOSIT_CONFIRMED:
-		_, err = b.books.Exec(credit, deposit.GetOutpoint(), deposit.GetAmountSat()*1000, deposit.GetAddress())
+		_, err = b.books.Exec(record, deposit.GetOutpoint(), deposit.GetAddress(), deposit.GetAmountSat()*1000, event.Sequence)
+	case nodev1.EventKind_EVENT_KIND_DEPOSIT_TAKEN_BACK, nodev1.EventKind_EVENT_KIND_DEPOSIT_GONE:
+		_, err = b.books.Exec(record, deposit.GetOutpoint(), deposit.GetAddress(), 0, event.Sequence)
 	}
 	return err
 }

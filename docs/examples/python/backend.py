@@ -2,6 +2,7 @@
 
 import json
 import logging
+import re
 import sqlite3
 import ssl
 import sys
@@ -41,6 +42,9 @@ class GatewayError(Exception):
 def gateway() -> AuthenticatedClient:
     """Reads the token again, so that you can replace it. The timeout outlasts the gateway's wait for a leader."""
     token = (FOLDER / "token").read_text().strip()
+    # A macaroon names its scope in a caveat. The books refuse any but their own.
+    caveat = re.search(rb"scope ([\w-]+)\0", bytes.fromhex(token))
+    sql("INSERT INTO scope VALUES (?) ON CONFLICT DO NOTHING", caveat[1].decode() if caveat else "")
     return AuthenticatedClient(f"https://{GATEWAY}", token=token, verify_ssl=TLS, timeout=httpx.Timeout(90))
 
 
@@ -107,20 +111,15 @@ def look_up(client: AuthenticatedClient, withdrawal: sqlite3.Row) -> State:
 
 def receive_event(body: Any) -> None:
     """Reads the type first, because the generated client cannot parse a kind of event that it does not know."""
-    if body["type"] not in ("payment.succeeded", "deposit.confirmed"):
+    if body["type"] not in ("payment.succeeded", "deposit.confirmed", "deposit.taken_back", "deposit.gone"):
         return
     event = models.WebhookBody.from_dict(body).data
+    record = "INSERT INTO deposit_events VALUES (?, ?, ?, ?)"
     if (payment := event.payment) and payment.direction == models.PaymentDirection.PAYMENT_DIRECTION_INBOUND:
-        credit(payment.payment_hash, payment.payment_hash, int(str(payment.amount_msat)))
+        sql(record, payment.payment_hash, payment.payment_hash, payment.amount_msat, event.sequence)
     elif deposit := event.deposit:
-        credit(deposit.outpoint, deposit.address, int(str(deposit.amount_sat)) * 1000)
-
-
-def credit(deposit: object, hash_or_address: object, amount_msat: int) -> None:
-    statement = (
-        "INSERT INTO deposits SELECT ?, customer, ? FROM owners WHERE hash_or_address = ? ON CONFLICT DO NOTHING"
-    )
-    sql(statement, deposit, amount_msat, hash_or_address)
+        msat = int(str(deposit.amount_sat)) * 1000 if body["type"] == "deposit.confirmed" else 0
+        sql(record, deposit.outpoint, deposit.address, msat, event.sequence)
 
 
 def answer_request(path: str, request: dict[str, str]) -> dict[str, object]:

@@ -9,11 +9,19 @@ import { change, createInvoice, gateway, HttpError, read, type Schemas, select, 
 type Withdrawal = Record<"id" | "kind" | "destination" | "amount_msat" | "fee_msat", string>;
 type State = "open" | "paid" | "refunded";
 
-const TOKEN = "token";
 // After any other error, the same call may still succeed.
 const REFUSALS = ["REFUSED", "INVALID_FIELD", "ALREADY_EXISTS"];
 const CONFIRMATIONS = 6;
 const webhook = new Webhook(read("webhook.secret"));
+
+/** Reads the token again, so that you can replace it. */
+function token(): string {
+  const hex = read("token");
+  // A macaroon names its scope in a caveat. The books refuse any but their own.
+  const caveat = /scope ([\w-]+)\0/.exec(Buffer.from(hex, "hex").toString("latin1"));
+  change("INSERT INTO scope VALUES (?) ON CONFLICT DO NOTHING", caveat?.[1] ?? "");
+  return hex;
+}
 
 /** Only this loop sends withdrawals, so no retry can follow the lookup that leads to a refund. */
 async function settleWithdrawals(): Promise<never> {
@@ -40,12 +48,12 @@ async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal
   const sat = (msat: string) => String(BigInt(msat) / 1000n);
   const { data, error } =
     kind === "lightning"
-      ? await gateway(TOKEN).POST("/holdfast/v1/payments/invoice", {
+      ? await gateway(token()).POST("/holdfast/v1/payments/invoice", {
           params,
           // With `amount_msat`, the gateway refuses an invoice for another amount than the customer was charged.
           body: { invoice: destination, amount_msat, max_fee_msat: fee_msat, wait: "0s" },
         })
-      : await gateway(TOKEN).POST("/holdfast/v1/wallet/transactions", {
+      : await gateway(token()).POST("/holdfast/v1/wallet/transactions", {
           params,
           body: { address: destination, amount_sat: sat(amount_msat), max_fee_sat: sat(fee_msat) },
         });
@@ -59,12 +67,12 @@ async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal
 async function lookUp({ id, kind }: Withdrawal): Promise<State> {
   const params = { query: { idempotency_key: id } };
   if (kind === "lightning") {
-    const { data, error } = await gateway(TOKEN).GET("/holdfast/v1/payment", { params });
+    const { data, error } = await gateway(token()).GET("/holdfast/v1/payment", { params });
     if (!data) return refundIfUnknown(error);
     if (data.status === "PAYMENT_STATUS_FAILED") return "refunded";
     return data.status === "PAYMENT_STATUS_SUCCEEDED" ? "paid" : "open";
   }
-  const { data, error } = await gateway(TOKEN).GET("/holdfast/v1/wallet/withdrawal", { params });
+  const { data, error } = await gateway(token()).GET("/holdfast/v1/wallet/withdrawal", { params });
   if (!data) return refundIfUnknown(error);
   if (data.state === "WITHDRAWAL_STATE_FAILED") return "refunded";
   return data.state === "WITHDRAWAL_STATE_SENT" && (data.confirmations ?? 0) >= CONFIRMATIONS ? "paid" : "open";
@@ -84,12 +92,14 @@ function receiveEvent(body: Buffer, headers: IncomingMessage["headers"]): void {
   } catch (error) {
     throw new HttpError(400, String(error));
   }
-  const { payment, deposit } = event.data;
-  const credit = "INSERT INTO deposits SELECT ?, customer, ? FROM owners WHERE hash_or_address = ? ON CONFLICT DO NOTHING";
+  const { payment, deposit, sequence } = event.data;
+  const record = "INSERT INTO deposit_events VALUES (?, ?, ?, ?)";
   if (event.type === "payment.succeeded" && payment?.direction === "PAYMENT_DIRECTION_INBOUND") {
-    change(credit, payment.payment_hash, payment.amount_msat, payment.payment_hash);
+    change(record, payment.payment_hash, payment.payment_hash, payment.amount_msat, sequence);
   } else if (event.type === "deposit.confirmed" && deposit?.amount_sat) {
-    change(credit, deposit.outpoint, String(BigInt(deposit.amount_sat) * 1000n), deposit.address);
+    change(record, deposit.outpoint, deposit.address, String(BigInt(deposit.amount_sat) * 1000n), sequence);
+  } else if (["deposit.taken_back", "deposit.gone"].includes(event.type) && deposit) {
+    change(record, deposit.outpoint, deposit.address, "0", sequence);
   }
 }
 
@@ -108,9 +118,9 @@ async function answer(request: IncomingMessage): Promise<object> {
   const customer = field("customer");
   switch (request.url) {
     case "/invoices":
-      return { invoice: await createInvoice(TOKEN, customer, { amount_msat: field("amount_msat") }) };
+      return { invoice: await createInvoice(token(), customer, { amount_msat: field("amount_msat") }) };
     case "/addresses": {
-      const { data, error } = await gateway(TOKEN).POST("/holdfast/v1/wallet/addresses", { body: {} });
+      const { data, error } = await gateway(token()).POST("/holdfast/v1/wallet/addresses", { body: {} });
       if (!data) throw new Error(JSON.stringify(error));
       change("INSERT INTO owners VALUES (?, ?)", data.address, customer);
       return { address: data.address };

@@ -32,11 +32,11 @@ export function change(statement: string, ...values: unknown[]): void {
   }
 }
 
-/** Reads the token again, so that you can replace it. The timeout outlasts the gateway's wait for a leader. */
-export function gateway(tokenFile: string) {
+/** The timeout outlasts the gateway's wait for a leader. */
+export function gateway(token: string) {
   return createClient<paths>({
     baseUrl: `https://${gatewayAddress}`,
-    headers: { Authorization: `Bearer ${read(tokenFile)}` },
+    headers: { Authorization: `Bearer ${token}` },
     fetch: (request) => fetch(request, { signal: AbortSignal.timeout(90_000) }),
   });
 }
@@ -53,11 +53,11 @@ export class HttpError extends Error {
 
 /** Returns an invoice that has its owner before anybody can pay it. */
 export async function createInvoice(
-  tokenFile: string,
+  token: string,
   customer: string,
   body: { amount_msat: string; description_hash?: string; expiry?: string },
 ): Promise<string> {
-  const { data, error } = await gateway(tokenFile).POST("/holdfast/v1/invoices", { body });
+  const { data, error } = await gateway(token).POST("/holdfast/v1/invoices", { body });
   if (!data?.invoice) throw new Error(JSON.stringify(error));
   change("INSERT INTO owners VALUES (?, ?)", data.payment_hash, customer);
   return data.invoice;

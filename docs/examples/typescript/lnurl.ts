@@ -1,9 +1,9 @@
 // Lets anybody pay NAME@DOMAIN (LUD-06 and LUD-16). It shares the books with backend.ts, which credits the payments.
-// It is a program of its own because strangers reach it: its token can only create invoices.
+// It is a program of its own because anybody can reach it. Give it an `invoice` token with a scope of its own.
 
 import { createHash } from "node:crypto";
 import type { IncomingMessage } from "node:http";
-import { createInvoice, HttpError, select, serve } from "./common.js";
+import { createInvoice, HttpError, read, select, serve } from "./common.js";
 
 const domain = process.argv[5];
 const invoicesPerMinute = Number(process.argv[6] ?? 300);
@@ -34,7 +34,7 @@ async function answer(request: IncomingMessage): Promise<object> {
   }
   countInvoice();
   const description_hash = createHash("sha256").update(metadata).digest("hex");
-  const pr = await createInvoice("lnurl.token", owner.customer, { amount_msat, description_hash, expiry: "600s" });
+  const pr = await createInvoice(read("lnurl.token"), owner.customer, { amount_msat, description_hash, expiry: "600s" });
   return { pr, routes: [] };
 }
 

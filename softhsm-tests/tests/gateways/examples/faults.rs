@@ -39,6 +39,7 @@ async fn play(language: &str) -> Result<()> {
     story.deposit_by_lightning(150_000).await?;
     story.deposit_on_chain(900_000).await?;
     story.balances_agree().await?;
+    story.reorganise_deposit().await?;
     story.refund_what_fails().await?;
 
     // These two stay open through the next faults, so the back end keeps repeating them.
@@ -69,6 +70,21 @@ struct Withdrawal {
 }
 
 impl Story<'_> {
+    /// Ben's only deposit leaves the chain, and confirms again.
+    async fn reorganise_deposit(&self) -> Result<()> {
+        let Exchange { scene, events, .. } = self.exchange;
+        scene.bitcoind().reorganise(6).await?;
+        scene.synced().await?;
+        let has_heard = async || {
+            let events = events.lock().unwrap();
+            Ok(Probe::when(events.iter().any(|it| it["type"] == "deposit.taken_back"), (), || format!("{events:?}")))
+        };
+        scene.wait_for("the back end to hear of the reorganisation", PROMPT, has_heard).await?;
+        self.exchange.has_balance("ben", 0).await?;
+        scene.mine(6).await?;
+        self.balances_agree().await
+    }
+
     async fn refund_what_fails(&mut self) -> Result<()> {
         let alice = self.exchange.scene.alice();
         let paid = self.withdraw_by_lightning("first").await?;
@@ -103,12 +119,15 @@ impl Story<'_> {
 
     /// The payment succeeds while the back end hears only refusals.
     async fn revoke_token(&self, held: Held) -> Result<()> {
-        let Exchange { scene, gateway, folder, .. } = self.exchange;
+        let Exchange { scene, gateway, backend, folder, .. } = self.exchange;
         let file = folder.join("token");
         let macaroon = String::from_utf8_lossy(&hex::decode(fs::read(&file)?)?).into_owned();
         let id = &macaroon[macaroon.find("spend-").unwrap()..][.."spend-".len() + 12];
         gateway.command(&["token", "revoke", id]).run()?;
         self.fails_again("held").await?;
+        // Under this token, the open withdrawals would have other keys.
+        fs::write(&file, gateway.token("spend", &["--scope", "other"])?)?;
+        backend.process.logged("another scope", PROMPT).await?;
         scene.alice().claim(held.preimage, LIGHTNING_SAT * 1000).await?;
         // This token can look up, but each of its retries is refused.
         fs::write(&file, gateway.token("read", &[])?)?;

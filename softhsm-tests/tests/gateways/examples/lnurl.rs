@@ -17,7 +17,7 @@ async fn two_lnurl_libraries_pay_the_right_customer_once() -> Result<()> {
     let libraries = installed("npm.sh", "lnurl");
     let exchange = Exchange::start("typescript").await?;
     let Exchange { scene, gateway, backend, examples, folder, .. } = &exchange;
-    fs::write(folder.join("lnurl.token"), gateway.token("invoice", &[])?)?;
+    fs::write(folder.join("lnurl.token"), gateway.token("invoice", &["--scope", "lnurl"])?)?;
     let port = Port::lease()?;
     let mut launch = Launch::new("node", [format!("{examples}/typescript/dist/lnurl.js")]);
     launch.arguments.extend([folder.display().to_string(), gateway.address(), port.number().to_string()]);

@@ -116,18 +116,21 @@ impl Program {
     }
 }
 
-/// Passes each webhook on three times: first with higher amounts under the same signature, and then twice unchanged.
-/// Returns the URL for the gateway.
+/// Passes each webhook on three times: first with higher amounts under the same signature, and then twice unchanged. Then
+/// it repeats the webhook before that one. Returns the URL for the gateway.
 async fn relay_webhooks(backend: Rest, accepted: Arc<Mutex<Vec<Value>>>) -> Result<String> {
+    let previous = Arc::new(Mutex::new(None));
     let relay = async move |headers: HeaderMap, body: String| {
-        let forged = body.replace("000\"", "999\"");
-        for content in [&forged, &body, &body] {
+        let genuine = (headers.clone(), body.clone());
+        let late = previous.lock().unwrap().replace(genuine.clone());
+        let forged = (headers, body.replace("000\"", "999\""));
+        for (headers, content) in [forged, genuine.clone(), genuine].into_iter().chain(late) {
             let mut request = backend.request("POST /webhook").unwrap().body(content.clone());
             for name in ["webhook-id", "webhook-timestamp", "webhook-signature"] {
                 request = request.header(name, &headers[name]);
             }
             let Ok(answer) = request.send().await else { return StatusCode::BAD_GATEWAY };
-            if *content == body && !answer.status().is_success() {
+            if content == body && !answer.status().is_success() {
                 return answer.status();
             }
         }
