@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bitcoin::secp256k1::PublicKey;
 use holdfast_signer::{clock, config::SignerConfig, harden::confine, service::DailyCheck};
 
 use super::{
@@ -21,6 +22,9 @@ pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
+    /// Only try the configuration, and record nothing
+    #[arg(long)]
+    dry_run: bool,
 }
 
 pub fn run(args: &Args) -> Result<(), Failure> {
@@ -30,14 +34,20 @@ pub fn run(args: &Args) -> Result<(), Failure> {
                    PIN would count towards locking the token: disable holdfast-custody-check.timer";
         return Err(Failure::new(Exit::Config, why));
     };
+    let opened = open_seed(&config);
+    let result = opened.as_ref().map(drop).map_err(ToString::to_string);
+    let recorded = if args.dry_run { Ok(()) } else { check.record(result, clock::now_ms()) };
+    // The backend's error comes first, because its exit code says whether to try again.
+    let node_id = opened?;
+    recorded.map_err(|error| Failure::cannot_write(check.path(), error))?;
+    println!("the seed of node {node_id} opens");
+    Ok(())
+}
+
+fn open_seed(config: &SignerConfig) -> Result<PublicKey, Failure> {
     let node_id = node_id::read(&config.data_dir)?;
     let confined = confine(config.allowed_with_keys()?)?;
-    let proved = keys::prove(&config, &node_id);
+    keys::prove(config, &node_id)?;
     confined.seal()?;
-    let recorded = check.record(proved.as_ref().map(drop).map_err(ToString::to_string), clock::now_ms());
-    // The backend's error comes first, because its exit code says whether to try again.
-    let backend = proved?.backend;
-    recorded.map_err(|error| Failure::cannot_write(check.path(), error))?;
-    println!("backend {backend} opens the seed of node {node_id}");
-    Ok(())
+    Ok(node_id)
 }

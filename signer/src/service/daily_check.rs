@@ -54,6 +54,11 @@ impl DailyCheck {
         private_file::replace(&self.path, &serde_json::to_vec(&record)?)
     }
 
+    /// Why the last check has failed, if it has.
+    pub(super) fn failure(&self) -> Option<String> {
+        self.read().problem
+    }
+
     /// The time since the last success, or else since 1970, so that no restart hides a check that never passes.
     pub(super) fn age(&self, now_ms: u64) -> Duration {
         Duration::from_millis(now_ms.abs_diff(self.read().success_ms.unwrap_or(0)))
@@ -122,6 +127,7 @@ mod tests {
         check.record(Err("sealed".into()), NOW_MS + 5).unwrap();
         let failed = check.describe(NOW_MS + 7);
         assert_eq!((failed.success_age_ms, failed.problem.as_str()), (Some(7), "sealed"));
+        assert_eq!(check.failure().as_deref(), Some("sealed"));
     }
 
     #[test]

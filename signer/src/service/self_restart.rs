@@ -9,7 +9,7 @@ use std::{sync::Arc, time::Duration};
 use holdfast_ops::outage::Outage;
 use tokio::{task, time};
 
-use super::signer::SignerCore;
+use super::{DailyCheck, signer::SignerCore};
 use crate::{config::SignerConfig, custody::CustodyConfig, guard::GuardConfig, harden::ConfinedFiles};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,6 +78,9 @@ impl SelfRestart {
         }
         if core.custody.has_refused_pin() {
             return Err("the token has refused the PIN".into());
+        }
+        if let Some(why) = core.daily_check.as_ref().and_then(DailyCheck::failure) {
+            return Err(format!("the daily check of custody has failed: {why}"));
         }
         if self.guard.out_of_reach().is_none() {
             core.guard.self_test().map_err(|error| error.to_string())?;

@@ -83,9 +83,15 @@ fn the_daily_check_finds_a_withdrawn_permission_and_the_signer_reports_it() {
         assert_eq!(world.proxy.names().iter().filter(|name| *name == call).count(), 1);
 
         world.proxy.fail_call(call, Fault::Answer { status: 400, code: "AccessDeniedException", message: "no" });
+        site.refuses(&[&check[..], &["--dry-run"]].concat(), 69, "is not open to the signer's role");
+        assert_eq!(problem(), "");
         site.refuses(&check, 69, "is not open to the signer's role");
         assert!(problem().contains("is not open to the signer's role"));
         assert_eq!(site.get("signer", "test", "/readyz").unwrap().0, 200);
+
+        std::fs::remove_file(site.path("data/node_id")).unwrap();
+        site.refuses(&check, 66, "no node id");
+        assert!(problem().contains("no node id"));
     }
 }
 
