@@ -26,12 +26,13 @@ enter_scratch_root() {
 [ ! -e /too-old ] || exit 64
 [ "$1" != init ] || exec /holdfast "$@"
 END
-  printf '#!/bin/sh\necho "$*" >>/ran\n' >usr/bin/runuser
+  printf '#!/bin/sh\necho "$*" >>/ran\n[ ! -e /sealed ]\n' >usr/bin/runuser
   cat >usr/bin/systemctl <<'END'
 #!/bin/sh
 case $* in
   restart*) echo "$*" >>/restarts; ! grep -q typo /etc/holdfast/*.toml ;;
   *able\ --now*) echo "$*" >>/timers ;;
+  show*) echo HOLDFAST_SIGNER__TELEMETRY__SAMPLE_RATIO=1 ;;
   *is-enabled*) [ -e /timers ] ;;
   *is-active*) [ -e /etc/holdfast ] ;;
 esac
@@ -159,8 +160,14 @@ only_aws_and_vault_get_the_daily_check() {
     renews --allow-weaker
     grep -q 'enable --now holdfast-custody-check.timer' /timers
   done
+  grep -q SAMPLE_RATIO=1 /etc/systemd/system/holdfast-custody-check.service.d/00-init.conf
   rm /restarts
   echo new >/next/signer/custody-vault-login-secret_id
+  touch /sealed
+  if /next/install.sh --restart &>/said; then false; fi
+  grep -q 'keeps running' /said
+  [[ ! -e /restarts && ! -e signer/custody-vault-login-secret_id ]]
+  rm /sealed
   renews
   [ "$(</restarts)" = 'restart holdfast-custody-check.service' ]
   sed -i 's/^backend = "vault"/backend = "pkcs11"/' /next/signer.toml

@@ -59,10 +59,14 @@ changes_passphrase() {
 
 # Runs a signer's command that can read this folder's files as signer-next, beside the installed ones.
 with_next() {
-  local next=/etc/holdfast/signer-next status=0
+  local next=/etc/holdfast/signer-next status=0 file
   install -d -m 0750 -g holdfast-signer $next
   install -m 0400 -o holdfast-signer -t $next signer/*
-  sed 's|= "signer/|= "signer-next/|' signer.toml | install -m 0644 /dev/stdin $next.toml
+  # A login that you have replaced by hand stays in use.
+  for file in /etc/holdfast/signer/custody-vault-*; do
+    is_ours "$file" || install -m 0400 -o holdfast-signer -t $next "$file"
+  done
+  sed 's|= "signer/|= "signer-next/|' "$(effective signer)" | install -m 0644 /dev/stdin $next.toml
   signer_command "$@" || status=$?
   rm -r $next $next.toml
   return $status
@@ -87,6 +91,9 @@ install_signer() {
     with_next change-secret --new-file "/etc/holdfast/${PASSPHRASE/signer/signer-next}" ||
       die "cannot change the passphrase: remove the cause, and run this again"
     record /etc/holdfast/$PASSPHRASE
+  elif asks_only_at_start "$(effective signer)" && systemctl --quiet is-active holdfast-signer; then
+    with_next check-custody --dry-run --config /etc/holdfast/signer-next.toml ||
+      die "the signer could not start again, so it keeps running with its settings: remove the cause, and run this again"
   fi
   configure signer
   if has_option --no-keys; then
@@ -126,17 +133,26 @@ install_signer() {
 }
 
 # A signer asks AWS or Vault only at its start. It tests the other backends by itself while it runs.
+asks_only_at_start() { [[ $(setting "$1" custody.backend) =~ ^(aws-.*|vault)$ ]]; } # asks_only_at_start <configuration>
+
 schedule_custody_check() {
-  local unit=holdfast-custody-check
-  case $(setting /etc/holdfast/signer.toml custody.backend) in
-    aws-* | vault)
-      systemctl --quiet enable --now $unit.timer
-      # Unlike `start`, this does not wait for the next attempt of a check that has failed.
-      systemctl restart $unit.service ||
-        notes+="the signer runs, but the check of its custody fails, so it may not start again: see 'journalctl --unit $unit'"$'\n'
-      ;;
-    *) if systemctl --quiet is-enabled $unit.timer 2>/dev/null; then systemctl --quiet disable --now $unit.{timer,service}; fi ;;
-  esac
+  local unit=holdfast-custody-check variables
+  if ! asks_only_at_start /etc/holdfast/signer.toml; then
+    if systemctl --quiet is-enabled $unit.timer 2>/dev/null; then systemctl --quiet disable --now $unit.{timer,service}; fi
+    return
+  fi
+  variables=$(unit_environment)
+  install -d /etc/systemd/system/$unit.service.d
+  put update /etc/systemd/system/$unit.service.d/00-init.conf 0644 <<END
+# The variables of holdfast-signer.service.
+[Service]
+Environment=${variables//%/%%}
+END
+  systemctl daemon-reload
+  systemctl --quiet enable --now $unit.timer
+  # Unlike `start`, this does not wait for the next attempt of a check that has failed.
+  systemctl restart $unit.service ||
+    notes+="the signer runs, but the check of its custody fails, so it may not start again: see 'journalctl --unit $unit'"$'\n'
 }
 
 # With them, gateways and operators check each invoice and address that a replica gives them.
