@@ -120,6 +120,7 @@ impl<'a> Node<'a> {
         setup.init(custody)?;
         let signers = [0, 1].map(|index| Signer::new(around, &setup, index));
         let [first, second] = &signers;
+        around.guard().administer(&first.command(&["guard", "schema"])?).await?;
         let id = first.run(&["init"])?;
         fs::create_dir(&second.data)?;
         fs::copy(first.data.join("seed.sealed"), second.data.join("seed.sealed"))?;
