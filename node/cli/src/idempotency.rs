@@ -18,15 +18,20 @@ use crate::{cluster::Cluster, failure::Failure, key_files::Unfinished};
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
 pub struct Once {
     /// Idempotency key: a command that you repeat with the same key is carried out only once [default: a new key]
-    #[arg(long, value_name = "KEY")]
+    #[arg(long, value_name = "KEY", value_parser = given_key)]
     idempotency_key: Option<String>,
+}
+
+/// Refuses an empty key, such as an unset shell variable. Taken for no key, it would let a repeated command pay again.
+pub fn given_key(text: &str) -> Result<String, &'static str> {
+    if text.is_empty() { Err("the key is empty: give one, or omit the option") } else { Ok(text.to_owned()) }
 }
 
 impl Once {
     /// Like [`Self::key`], for a command that would spend again under a new key. `command` says whom it pays how much, as
     /// the user has typed it. Call this right before the call to the node, because it [stores](crate::key_files) a new key.
     pub async fn stored_key(self, cluster: &Cluster, command: &str) -> Result<Key, Failure> {
-        let is_given = self.idempotency_key.as_ref().is_some_and(|key| !key.is_empty());
+        let is_given = self.idempotency_key.is_some();
         let (key, files) = (self.key()?, cluster.key_files());
         if is_given && !files.has(&key.0) {
             return Ok(key);
@@ -48,17 +53,9 @@ impl Once {
         Ok(key)
     }
 
-    /// Refuses an empty key.
-    pub fn nonempty(self) -> Result<Self, Failure> {
-        if self.idempotency_key.as_deref() == Some("") {
-            return Err(Failure::new(Exit::Usage, "--idempotency-key is empty").hint("give a key, or omit the option"));
-        }
-        Ok(self)
-    }
-
     /// The key that was given, or a new one. Never empty, because the node would carry out each repeated call.
     pub fn key(self) -> Result<Key, Failure> {
-        if let Some(key) = self.idempotency_key.filter(|key| !key.is_empty()) {
+        if let Some(key) = self.idempotency_key {
             return Ok(Key(key));
         }
         holdfast_client::new_key().map(Key).map_err(|error| Failure::new(Exit::Software, error.to_string()))
@@ -125,7 +122,6 @@ mod tests {
         let key = |given: Option<&str>| Once { idempotency_key: given.map(str::to_owned) }.key().unwrap().to_string();
         assert_eq!(key(Some("order-17")), "order-17");
         assert_eq!(key(None).len(), 32);
-        assert_eq!(key(Some("")).len(), 32);
         assert_ne!(key(None), key(None));
     }
 }

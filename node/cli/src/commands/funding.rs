@@ -126,15 +126,14 @@ impl Open {
         if self.psbt {
             pins(cluster)?;
         }
-        let once = self.once.nonempty()?;
         // A second funding from another wallet moves nothing until its PSBT is signed.
         let key = if self.psbt {
-            once.key()?
+            self.once.key()?
         } else {
             let named = |wanted: &Wanted| format!("{}={}", wanted.peer.node_id.0, wanted.capacity_sat);
             let mut channels: Vec<_> = self.channels.iter().map(named).collect();
             channels.sort();
-            once.stored_key(cluster, &format!("fund {}", channels.join(" "))).await?
+            self.once.stored_key(cluster, &format!("fund {}", channels.join(" "))).await?
         };
         let rate = self.fee_rate.map(|rate| rate.0);
         let id = FundingId::of_key(&key.to_string(), self.channels.len());

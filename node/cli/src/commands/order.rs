@@ -52,7 +52,7 @@ pub enum Sign {
         /// Amount to send, such as 2500sat
         amount: Amount,
         /// The withdrawal's key, so that no equal one uses this authorisation or its approval
-        #[arg(long, value_name = "KEY")]
+        #[arg(long, value_name = "KEY", value_parser = crate::idempotency::given_key)]
         idempotency_key: Option<String>,
     },
     /// Sign an authorisation to open a channel

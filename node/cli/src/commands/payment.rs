@@ -24,7 +24,7 @@ use crate::{
     commands::{Page, page},
     confirm::{self, Consent},
     failure::Failure,
-    idempotency::{Once, Wait},
+    idempotency::{Once, Wait, given_key},
     lookup::{self, Found, wrong_payee},
     names::PaymentName,
     orders::{self, Bill, LIFETIME},
@@ -65,7 +65,7 @@ pub enum Command {
         #[arg(required_unless_present = "idempotency_key")]
         payment_id: Option<PaymentName>,
         /// Show the attempt that was ordered under this key instead. Its failure is final
-        #[arg(long, value_name = "KEY", conflicts_with = "payment_id", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        #[arg(long, value_name = "KEY", conflicts_with = "payment_id", value_parser = given_key)]
         idempotency_key: Option<String>,
     },
 }

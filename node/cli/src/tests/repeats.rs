@@ -23,6 +23,22 @@ async fn commands_that_must_run_only_once_send_an_idempotency_key() {
     }
 }
 
+#[test]
+fn every_command_refuses_an_empty_idempotency_key() {
+    let (mut commands, mut checked) = (vec![(vec![], <Args as clap::CommandFactory>::command())], 0);
+    while let Some((mut line, command)) = commands.pop() {
+        line.push(command.get_name().to_owned());
+        commands.extend(command.get_subcommands().map(|inner| (line.clone(), inner.clone())));
+        if command.get_arguments().any(|argument| argument.get_long() == Some("idempotency-key")) {
+            line.extend(["--idempotency-key".to_owned(), String::new()]);
+            let error = <Args as clap::Parser>::try_parse_from(&line).map(drop).unwrap_err().to_string();
+            assert!(error.contains("the key is empty"), "{line:?}: {error}");
+            checked += 1;
+        }
+    }
+    assert!(checked >= 10, "{checked}");
+}
+
 /// The signer is unavailable.
 #[tokio::test]
 async fn only_quick_calls_are_given_up_on() {
