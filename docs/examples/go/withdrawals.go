@@ -82,10 +82,11 @@ func (b backend) send(ctx context.Context, w withdrawal) error {
 		return err
 	}
 	_, err := b.node.SendCoins(ctx, &nodev1.SendCoinsRequest{
-		IdempotencyKey: w.id,
-		Address:        w.destination,
-		AmountSat:      proto.Int64(w.amountMsat / 1000),
-		MaxFeeSat:      proto.Int64(w.feeMsat / 1000),
+		IdempotencyKey:   w.id,
+		Address:          w.destination,
+		AmountSat:        proto.Int64(w.amountMsat / 1000),
+		MaxFeeSat:        proto.Int64(w.feeMsat / 1000),
+		SendWhenApproved: true,
 	})
 	return err
 }

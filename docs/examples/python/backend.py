@@ -81,7 +81,9 @@ def send(client: AuthenticatedClient, withdrawal: sqlite3.Row) -> None:
         payment = models.PayInvoiceBody(invoice=to, amount_msat=str(amount), max_fee_msat=str(fee), wait="0s")
         answer = pay_invoice.sync(client=client, body=payment, idempotency_key=key)
     else:
-        coins = models.SendCoinsBody(address=to, amount_sat=str(amount // 1000), max_fee_sat=str(fee // 1000))
+        coins = models.SendCoinsBody(
+            address=to, amount_sat=str(amount // 1000), max_fee_sat=str(fee // 1000), send_when_approved=True
+        )
         answer = send_coins.sync(client=client, body=coins, idempotency_key=key)
     if isinstance(answer, models.Error):
         if answer.reason not in REFUSALS:

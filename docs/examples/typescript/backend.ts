@@ -55,7 +55,12 @@ async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal
         })
       : await gateway(token()).POST("/holdfast/v1/wallet/transactions", {
           params,
-          body: { address: destination, amount_sat: sat(amount_msat), max_fee_sat: sat(fee_msat) },
+          body: {
+            address: destination,
+            amount_sat: sat(amount_msat),
+            max_fee_sat: sat(fee_msat),
+            send_when_approved: true,
+          },
         });
   if (data) return;
   if (!REFUSALS.includes(error?.reason)) throw new Error(JSON.stringify(error));
