@@ -19,6 +19,7 @@ use tonic::{Code, Status};
 
 use crate::{
     gateway::{Call, Gateway},
+    lnd::keys::refuse_key,
     pace::Queue,
     tickets::Spending,
 };
@@ -147,6 +148,7 @@ impl Method {
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
         let admitted = gateway.access.admit(headers, self.descriptor.name(), self.role).await;
+        let admitted = admitted.and_then(|admitted| refuse_key(self, headers).map(|()| admitted));
         let (token, open) =
             admitted.inspect_err(|status| gateway.metrics.answered(&self.descriptor, status.code(), None))?;
         // LND's clients have no idempotency key with which they could ask again.

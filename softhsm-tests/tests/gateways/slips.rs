@@ -21,6 +21,7 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     let whole = Rest::with_role(&gateway, "spend", &[])?;
     let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
     let limited = Rest::with_role(&gateway, "spend", &["--max-payment", "1000sat"])?;
+    nothing_is_sent_under_a_key_that_would_be_ignored(&whole).await?;
     nothing_is_sent_without_an_amount(&scene, &whole).await?;
 
     let mut events = shop.open("GET /holdfast/v1/events?topics=EVENT_TOPIC_WITHDRAWAL", Value::Null).await?;
@@ -42,6 +43,14 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
         assert_eq!(cause(&as_payment), ["INTERNAL", "key-in-use"]);
     }
     assert_eq!(cause(&look_up(&shop, "batch").await?), ["NOT_FOUND", ""]);
+    for (query, field) in [
+        ("wallet/withdrawal?idempotency_key=%20own", "idempotency_key"),
+        ("payment?idempotency_key=own%20", "idempotency_key"),
+        ("payment?idempotency_key=own&direction=PAYMENT_DIRECTION_INBOUND", "direction"),
+    ] {
+        let (_, refusal) = shop.call(&format!("GET /holdfast/v1/{query}"), Value::Null).await?;
+        assert_eq!([&refusal["reason"], &refusal["field"]], ["INVALID_FIELD", field], "{query}: {refusal}");
+    }
 
     // The second has spent the change of the first. The shop hears of their merge only under its own key.
     assert_eq!(step(&mut events, "BROADCAST").await?["txid"], own["txid"]);
@@ -65,13 +74,26 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     }
     assert_eq!(scene.ok(&["wallet", "withdrawal", "batch"])["txid"], merged["txid"]);
 
-    let sweep = json!({ "address": payee(4), "send_all": true, "idempotency_key": "sweep" });
+    let sweep = json!({ "address": payee(4), "send_all": true, "idempotency_key": "sweep " });
     assert_eq!(cause(&limited.call(SEND, sweep.clone()).await?.1), ["REFUSED", "token-limit"]);
     let swept = whole.ok(SEND, sweep.clone()).await?;
     assert_eq!(scene.balance().await?.onchain_spendable_sat, 0);
     // Neither a limit nor the form of version 0.8 denies what was sent.
     assert_eq!(limited.ok(SEND, sweep).await?, swept);
-    assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep" })).await?, swept);
+    assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep " })).await?, swept);
+    assert_eq!(look_up(&whole, "sweep%20").await?["txid"], swept["txid"]);
+    Ok(())
+}
+
+async fn nothing_is_sent_under_a_key_that_would_be_ignored(rest: &Rest) -> Result<()> {
+    for (route, key, request, why) in [
+        (SEND, "", json!({ "address": payee(0), "amount_sat": 5000 }), "is empty"),
+        ("POST /v1/transactions", "lnd", json!({ "addr": payee(0), "amount": 5000 }), SEND),
+    ] {
+        let mut answer = Lines::of(rest.request(route)?.header("Idempotency-Key", key).json(&request)).await?;
+        let refusal = answer.next().await?.unwrap_or_default();
+        assert!(answer.status() == 400 && refusal.contains(why), "{route}: {refusal}");
+    }
     Ok(())
 }
 

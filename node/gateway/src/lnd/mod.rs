@@ -17,6 +17,7 @@ mod graph;
 pub mod imported;
 mod invoice_stream;
 mod invoices;
+pub mod keys;
 mod lists;
 mod node;
 mod opening;

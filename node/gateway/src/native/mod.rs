@@ -3,6 +3,7 @@
 //! Most calls pass through unchanged, with an idempotency key if they lack one. Those that spend get their order.
 
 mod keyless;
+mod lookups;
 pub mod openapi;
 pub mod resolve;
 
@@ -66,11 +67,12 @@ fn handler(descriptor: &MethodDescriptor, role: OperatorRole) -> Option<Handler>
         "WatchEvents" => streaming(watch_events),
         "CheckLedger" => unary(check_ledger),
         "Handover" => unary(handover),
-        "GetPayment" => unary(|call, request| async move { call.payment(request).await }),
+        "GetPayment" => unary(lookups::get_payment),
+        "GetWithdrawal" => unary(lookups::get_withdrawal),
         "ListPayments" => unary(list_payments),
         "ListTransactions" => unary(list_transactions),
         "ListWithdrawals" => unary(list_withdrawals),
-        "CancelWithdrawal" => unary(cancel_withdrawal),
+        "CancelWithdrawal" => unary(lookups::cancel_withdrawal),
         "BumpTransaction" => unary(bump),
         "ConsolidateCoins" => unary(consolidate),
         "OpenChannel" => unary(open_channel),
@@ -212,12 +214,6 @@ async fn list_withdrawals(
         call.fence_withdrawals().await?;
     }
     ask!(call, list_withdrawals, request).await
-}
-
-/// The withdrawal may still be on its way.
-async fn cancel_withdrawal(call: Call, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Status> {
-    call.fence_withdrawals().await?;
-    ask!(call, cancel_withdrawal, request).await
 }
 
 async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1::BumpTransactionResponse, Status> {
