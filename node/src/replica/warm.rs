@@ -13,7 +13,7 @@ use holdfast_proto::{
     node::v1::{Finding, Rehearsal},
     signer::v1::Limit,
 };
-use holdfast_store::postgres::Copies;
+use holdfast_store::{leader::MAX_ROUND_TRIP, postgres::Copies};
 use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
@@ -27,6 +27,8 @@ use super::{
 #[derive(Clone, Debug, Default)]
 pub(super) struct Health {
     pub(super) postgres: Option<String>,
+    /// Set while Postgres answers, but too slowly for a takeover.
+    pub(super) slow_postgres: Option<String>,
     /// When the check that still waits for Postgres began.
     asking_since: Option<Instant>,
     /// Since when the leader's queries have been waiting for a locked table.
@@ -107,7 +109,7 @@ impl Replica {
         loop {
             self.health.lock().unwrap_or_else(PoisonError::into_inner).asking_since = Some(Instant::now());
             // Before the first leader, the second question fails.
-            let checked = self.note_risk(&mut risk).await;
+            let (checked, risk_took) = timed(self.note_risk(&mut risk)).await;
             if let Ok(is_at_risk) = checked {
                 at_risk.set(is_at_risk.into());
             }
@@ -115,7 +117,14 @@ impl Replica {
                 Ok(_) => timed(self.reader.leadership(0)).await,
                 Err(error) => (Err(error.clone()), None),
             };
-            let commits_wait = checked.is_ok() && self.reader.misses_standbys().await.is_ok_and(|misses| misses);
+            let (commits_wait, standbys_took) = match checked {
+                Ok(_) => {
+                    let (misses, took) = timed(self.reader.misses_standbys()).await;
+                    (misses.is_ok_and(|misses| misses), took)
+                }
+                Err(_) => (false, None),
+            };
+            let slow = slowness(&[risk_took, postgres.1, standbys_took]);
             let activity = match checked {
                 Ok(_) => self.reader.activity(&self.name).await.ok(),
                 Err(_) => None,
@@ -135,7 +144,7 @@ impl Replica {
             let fronts = self.node().map(|node| node.hub().fronts().into_iter().map(members::front).collect());
             // A round without Postgres does not count, so that a measurement which is due follows the outage at once.
             round += u64::from(checked.is_ok());
-            away::tell(&outage, "Postgres", checked.err().map(away::postgres).as_deref());
+            away::tell(&outage, "Postgres", checked.err().map(away::postgres).or_else(|| slow.clone()).as_deref());
             {
                 let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
                 health.asking_since = None;
@@ -144,12 +153,13 @@ impl Replica {
                 health.other_replicas.forget(&departed);
                 health.fronts.note(fronts, Instant::now());
                 health.took = postgres.1;
+                health.slow_postgres.clone_from(&slow);
                 health.database_bytes = bytes.or(health.database_bytes);
                 health.postgres = match postgres.0 {
                     Ok(view) => {
                         health.term = view.term;
                         let waiting = commits_wait.then(|| "commits wait, and no standby is connected".to_owned());
-                        waiting.or_else(|| risk.clone().filter(|_| self.config.postgres.copies.is_some()))
+                        waiting.or_else(|| risk.clone().filter(|_| self.config.postgres.copies.is_some())).or(slow)
                     }
                     Err(error) => Some(away::postgres(error)),
                 };
@@ -175,6 +185,13 @@ impl Replica {
     }
 }
 
+/// Names the fault if every question of a round was answered, and each too late. One late answer proves nothing, because
+/// its question may have waited for a connection or for another query.
+fn slowness(answers_took: &[Option<Duration>]) -> Option<String> {
+    let is_slow = answers_took.iter().all(|took| took.is_some_and(|took| took > MAX_ROUND_TRIP));
+    is_slow.then(|| format!("each round trip takes over {MAX_ROUND_TRIP:?}, too long to renew the leader's lease"))
+}
+
 /// Returns the answer, and how long it took unless it is an error.
 async fn timed<T, E>(question: impl Future<Output = Result<T, E>>) -> (Result<T, E>, Option<Duration>) {
     let asked = Instant::now();
@@ -194,6 +211,15 @@ mod tests {
             health.parts(health.signer())[0].away.is_some()
         };
         assert_eq!([Duration::ZERO, EXPIRY + WARM].map(after), [false, true]);
+    }
+
+    #[test]
+    fn postgres_is_too_slow_for_the_lease_only_if_every_answer_is_late() {
+        let late = Some(Duration::from_millis(1700));
+        let why = slowness(&[late; 3]).unwrap();
+        assert_eq!(why, "each round trip takes over 1.1s, too long to renew the leader's lease");
+        assert_eq!(slowness(&[late, Some(MAX_ROUND_TRIP), late]), None);
+        assert_eq!(slowness(&[late, None, None]), None, "an error has a cause of its own");
     }
 
     #[test]

@@ -50,6 +50,7 @@ pub(super) use self::{
 };
 use self::{
     clients::Screening,
+    postgres::OpenConnection,
     rehearsals::{Attempt, Problem},
     reminders::Reminders,
 };
@@ -145,9 +146,10 @@ impl Replica {
         let damage = OptionFuture::from(self.node().map(|_| self.history_check.findings(config)));
         let received = self.node().map(|_| timeout(PATIENCE, self.reader.received_lately_msat(liquidity::LATELY)));
         let received = OptionFuture::from(received);
-        let (_, servers, signers, leading, audits, export, clients, trends, histories, damage, received) = tokio::join!(
+        let (_, servers, open, signers, leading, audits, export, clients, trends, histories, damage, received) = tokio::join!(
             recheck,
             join_all(servers),
+            self.examine_open_connection(),
             join_all(signers),
             self.examine_lead(),
             self.bitcoind.audit(),
@@ -167,7 +169,7 @@ impl Replica {
 
         let now = SystemTime::now();
         let tip_age = self.bitcoind.tip_time().and_then(|time| now.duration_since(at_ms(u64::from(time) * 1000)).ok());
-        let mut findings = postgres::judge(&servers, config.copies.unwrap_or_default(), &us);
+        let mut findings = postgres::judge(&servers, &open, config.copies.unwrap_or_default(), &us);
         findings.extend(doctor::own_clock(&us, &clocks(&servers, &signers)));
         findings.extend(guard::judge(&signers));
         findings.extend(clients.ok().flatten().unwrap_or_default());
@@ -248,6 +250,17 @@ impl Replica {
         doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
         findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
         findings
+    }
+
+    /// Asks a question that only the primary answers, on the connection that this replica keeps open.
+    async fn examine_open_connection(&self) -> OpenConnection {
+        let answer = timeout(PATIENCE, self.reader.durability()).await;
+        let slow = self.health.lock().unwrap_or_else(PoisonError::into_inner).slow_postgres.clone();
+        match (slow, answer) {
+            (Some(why), _) => OpenConnection::Slow(why),
+            (None, Ok(Ok(_))) => OpenConnection::Answers,
+            (None, _) => OpenConnection::Fails,
+        }
     }
 
     /// `None` on a standby.

@@ -15,17 +15,39 @@ const SPARE_CONNECTIONS: i64 = 10;
 /// Each payment is a few transactions, and leaves dead rows that later commits must read past.
 const OLD_SNAPSHOT: i32 = 10_000;
 
-pub(super) fn judge(servers: &[Answer<ServerFacts>], copies: Copies, us: &str) -> Vec<Finding> {
+/// How the primary answers on the connection that the replica keeps open. The doctor waits less long for a new connection
+/// than the replica does, so this tells a slow server from one that is down.
+pub(super) enum OpenConnection {
+    Answers,
+    /// It answers too slowly for a takeover, for the given reason.
+    Slow(String),
+    Fails,
+}
+
+pub(super) fn judge(servers: &[Answer<ServerFacts>], open: &OpenConnection, copies: Copies, us: &str) -> Vec<Finding> {
     let primaries =
         || servers.iter().filter_map(|server| server.result.as_ref().ok()).filter(|it| it.timeline.is_some());
     let in_use = primaries().filter(|facts| facts.refusal.is_none()).filter_map(|facts| facts.timeline).max();
+    let is_late = |why: &String| why.starts_with(ServerFacts::LATE);
+    let is_primary_late = primaries().next().is_none()
+        && !matches!(open, OpenConnection::Fails)
+        && servers.iter().any(|server| server.result.as_ref().is_err_and(is_late));
+    let has_primary = is_primary_late || primaries().next().is_some();
     let mut all = Vec::new();
     for Answer { subject, asked, result } in servers {
         let facts = match result {
             Ok(facts) => facts,
+            Err(why) if is_primary_late && is_late(why) => {
+                all.push(match open {
+                    OpenConnection::Slow(slow) => SLOW_ANSWERS.found(subject, format!("for {us}, {slow}")),
+                    _ => SLOW_CONNECTIONS
+                        .found(subject, format!("a new connection gets {why}, but open ones to the primary work")),
+                });
+                continue;
+            }
             Err(why) => {
                 // Beside a primary, it is a standby. If commits wait for it, another finding says so.
-                let severity = if primaries().next().is_none() { Outage } else { Risk };
+                let severity = if has_primary { Risk } else { Outage };
                 let remedy = if why.starts_with(SERVER_CERTIFICATE) { REPLACE_CERTIFICATE } else { DOWN.remedy };
                 all.push(Check { severity, remedy, ..DOWN }.found(subject, why));
                 continue;
@@ -41,7 +63,7 @@ pub(super) fn judge(servers: &[Answer<ServerFacts>], copies: Copies, us: &str) -
             _ => all.push(OLD_PRIMARY.found(subject, "it accepts writes, but another server was promoted since")),
         }
     }
-    if primaries().next().is_none() && servers.iter().any(|server| server.result.is_ok()) {
+    if !has_primary && servers.iter().any(|server| server.result.is_ok()) {
         all.push(NO_PRIMARY.found("postgres", "only standbys answer"));
     }
     all
@@ -120,6 +142,12 @@ const LOCK: Check = Check {
     risk: "no replica can take over",
     remedy: "switch over to a standby of Postgres, or restart this server: docs/how-to/postgres.md",
 };
+const SLOW_ANSWERS: Check = Check {
+    name: "postgres-lock",
+    severity: Outage,
+    risk: "this replica cannot take over, and may lose the lead",
+    remedy: "find the delay in the network, in a proxy or on the server",
+};
 const OLD_PRIMARY: Check = Check {
     name: "postgres-old-primary",
     severity: Risk,
@@ -180,6 +208,12 @@ const CONNECTIONS: Check = Check {
     risk: "a failover may find no connection",
     remedy: "raise max_connections, or disconnect other clients",
 };
+const SLOW_CONNECTIONS: Check = Check {
+    name: "postgres-connections",
+    severity: Risk,
+    risk: "a failover is slow, and fails if a connection takes over 10 s",
+    remedy: "check the name server, any proxy, and the server's load and authentication",
+};
 const SNAPSHOT: Check = Check {
     name: "postgres-snapshot",
     severity: Risk,
@@ -229,7 +263,7 @@ mod tests {
     }
 
     fn found(servers: Vec<Result<ServerFacts, String>>, copies: Copies) -> String {
-        checks(&judge(&answers(servers), copies, "us"))
+        checks(&judge(&answers(servers), &OpenConnection::Fails, copies, "us"))
     }
 
     #[test]
@@ -279,8 +313,27 @@ mod tests {
     }
 
     #[test]
+    fn a_late_server_is_not_down_while_it_answers_on_an_open_connection() {
+        let late = || Err(format!("{} 3 s", ServerFacts::LATE));
+        let standby = Ok(ServerFacts { timeline: None, ..primary() });
+        for (servers, open, check, severity) in [
+            (vec![late()], OpenConnection::Answers, "postgres-connections", Risk),
+            (vec![late(), standby], OpenConnection::Answers, "postgres-connections", Risk),
+            (vec![late()], OpenConnection::Slow("it is slow".into()), "postgres-lock", Outage),
+            (vec![late()], OpenConnection::Fails, "postgres-down", Outage),
+            (vec![late(), Ok(primary())], OpenConnection::Answers, "postgres-down", Risk),
+            (vec![Err("refused".into())], OpenConnection::Answers, "postgres-down", Outage),
+        ] {
+            let found = judge(&answers(servers), &open, Copies::Standby, "us");
+            assert_eq!(checks(&found), check);
+            assert_eq!(found[0].severity(), severity, "{check}");
+        }
+    }
+
+    #[test]
     fn a_server_with_an_unusable_certificate_needs_no_restart() {
-        let remedy = |why: String| judge(&answers(vec![Err(why)]), Copies::One, "us").remove(0).remedy;
+        let remedy =
+            |why: String| judge(&answers(vec![Err(why)]), &OpenConnection::Fails, Copies::One, "us").remove(0).remedy;
         assert_eq!(remedy(format!("{SERVER_CERTIFICATE} has expired")), REPLACE_CERTIFICATE);
         assert_eq!(remedy("refused".into()), DOWN.remedy);
     }
@@ -288,7 +341,8 @@ mod tests {
     #[test]
     fn a_dead_standby_is_a_risk_unless_commits_wait_for_it() {
         let beside = |other| {
-            let found = judge(&answers(vec![Err("refused".into()), Ok(other)]), Copies::Standby, "us");
+            let found =
+                judge(&answers(vec![Err("refused".into()), Ok(other)]), &OpenConnection::Fails, Copies::Standby, "us");
             found.iter().map(Finding::severity).collect::<Vec<_>>()
         };
         assert_eq!(beside(primary()), [Risk]);

@@ -25,6 +25,9 @@ pub(super) const LOCK: i64 = 0x686f_6c64_6661_7374;
 
 /// The server ends the session after 1.5 s of silence, so three heartbeats may be lost.
 const BEAT: Duration = Duration::from_millis(400);
+/// A replica whose round trip to Postgres takes longer cannot take over. It waits for the answer to each heartbeat and
+/// then pauses, and the server ends a session that is silent for both together.
+pub const MAX_ROUND_TRIP: Duration = Duration::from_millis(1100);
 /// How long to wait for the answer to a heartbeat.
 const PATIENCE: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(200);
@@ -233,4 +236,15 @@ async fn release(client: &Client, term: u64) -> Result<(), Failure> {
     client.execute("UPDATE holdfast.leadership SET released_at = now() WHERE term = $1", &[&term]).await?;
     client.execute("SELECT pg_advisory_unlock($1)", &[&LOCK]).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_longest_round_trip_and_a_pause_fill_the_lease() {
+        let lease = format!("idle_session_timeout={} ", (MAX_ROUND_TRIP + BEAT).as_millis());
+        assert!(purpose::LOCK.settings.contains(&lease), "{}", purpose::LOCK.settings);
+    }
 }

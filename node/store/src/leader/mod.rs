@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use keeper::{Heart, Request};
 use takeover::AttemptError;
 
+pub use keeper::MAX_ROUND_TRIP;
 pub use known_leader::KnownLeader;
 pub use takeover::{FailedTakeover, TakeoverStep};
 pub use term::Lost;

@@ -81,12 +81,15 @@ const FACTS: &str = "SELECT clock_timestamp(),
             AND state = 'idle' AND state_change < now() - interval '5 seconds')";
 
 impl ServerFacts {
+    /// How the error of [`Self::of`] begins if the server has neither answered nor refused in time.
+    pub const LATE: &str = "no answer within";
+
     /// Uses a connection of its own, which does not affect the search for the primary.
     pub async fn of(server: &PgServer, config: &PgConfig) -> Result<Self, String> {
         let alone = PgConfig { servers: vec![server.clone()], timeline: NewestTimeline::default(), ..config.clone() };
         match timeout(PATIENCE, Self::ask(&alone, &config.timeline)).await {
             Ok(facts) => facts.map_err(|failure| failure.to_string().replacen(&format!("{server}: "), "", 1)),
-            Err(_) => Err(format!("no answer within {} s", PATIENCE.as_secs())),
+            Err(_) => Err(format!("{} {} s", Self::LATE, PATIENCE.as_secs())),
         }
     }
 
