@@ -28,7 +28,8 @@ use crate::{
 const NODE: &str = "02eec7245d6b7d2ccb30380bfbe2a3648cd7a942653f5aa340edcea1f283686619";
 
 async fn holdfast(line: &[&str]) -> Result<Output, Failure> {
-    run(Args::try_parse_from(std::iter::once("holdfast").chain(line.iter().copied())).unwrap()).await
+    // The future is large, and a debug build would put a copy on the stack for each command of a test.
+    Box::pin(run(Args::try_parse_from(std::iter::once("holdfast").chain(line.iter().copied())).unwrap())).await
 }
 
 /// Like [`holdfast`], as operator alice of `trust`, against `endpoints`. The timeout is enough for a busy machine.
