@@ -196,7 +196,7 @@ fn the_nightly_workflow_has_every_check_that_needs_no_other_node() {
     let matrix: Vec<_> = after_key.lines().map_while(|line| line.trim().strip_prefix("- ")).collect();
     let all = Repository::new().run("make extended-results");
     let mut expected = all.not_passed();
-    expected.retain(|check| !["ci", "clients"].contains(check) && !check.starts_with("interop-"));
+    expected.retain(|check| !["ci", "clients", "examples"].contains(check) && !check.starts_with("interop-"));
     assert_eq!(matrix, expected);
 }
 
