@@ -31,7 +31,7 @@ const REPLICA: &str = "127.0.0.3";
 async fn p7_a_node_pays_through_a_sealed_vault_a_rotation_and_a_move_to_a_token_and_back() -> Result<()> {
     let _turn = spawn_blocking(Turn::take).await??;
     let vault = spawn_blocking(Vault::start);
-    let around = Deployment::builder().signers(2).counterparties(&["alice"]).durable(false).infrastructure().await?;
+    let around = Deployment::builder().signers(2).counterparties(&["alice"]).durable(true).infrastructure().await?;
     let vault = vault.await??;
     let in_vault =
         format!("backend = 'vault'\n[signer.custody.vault]\n{}", vault.settings(Login::AppRole, vault.folder()));
