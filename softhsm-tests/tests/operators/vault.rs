@@ -30,9 +30,9 @@ const REPLICA: &str = "127.0.0.3";
 #[tokio::test(flavor = "multi_thread")]
 async fn p7_a_node_pays_through_a_sealed_vault_a_rotation_and_a_move_to_a_token_and_back() -> Result<()> {
     let _turn = spawn_blocking(Turn::take).await??;
-    let vault = spawn_blocking(Vault::start);
-    let around = Deployment::builder().signers(2).counterparties(&["alice"]).durable(true).infrastructure().await?;
-    let vault = vault.await??;
+    // Vault's processes die with the thread that starts them, and tokio ends its idle threads.
+    let vault = block_in_place(Vault::start)?;
+    let around = Deployment::builder().signers(2).counterparties(&["alice"]).infrastructure().await?;
     let in_vault =
         format!("backend = 'vault'\n[signer.custody.vault]\n{}", vault.settings(Login::AppRole, vault.folder()));
     let node = Node::install(&around, &in_vault).await?;
