@@ -47,6 +47,8 @@ async fn p3_a_leader_that_hands_over_while_clients_make_invoices_exits_with_0() 
     let (refusals, ()) = tokio::join!(clients, handover);
 
     assert_eq!(first.process().wait_exit(PROMPT).unwrap().code(), Some(0), "{}", first.process().log_tail(10));
-    assert!(refusals.iter().all(|status| status.code() == tonic::Code::Unavailable), "{refusals:?}");
+    // A call that meets the closing connection gets no answer. Tonic then makes a status of its own, which has a source.
+    let answers: Vec<_> = refusals.iter().filter(|status| std::error::Error::source(*status).is_none()).collect();
+    assert!(!answers.is_empty() && answers.iter().all(|it| it.code() == tonic::Code::Unavailable), "{refusals:?}");
     assert_ne!(scene.leader().await.unwrap().0.name(), first.name());
 }
