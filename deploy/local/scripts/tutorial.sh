@@ -11,6 +11,11 @@ if [ ! -x "$built/holdfast" ] || ! bitcoind=$(deploy/local/scripts/bitcoind.sh -
 fi
 postgres=$(printf '%s\n' /usr/lib/postgresql/*/bin | sort --version-sort | tail -n 1)
 PATH=$built:$(dirname "$bitcoind"):$postgres:$PATH
+confinement=
+if ! deploy/local/scripts/has.sh landlock; then
+  echo "The tutorial's signers are NOT CONFINED, because this kernel lacks the Landlock of Linux 6.7." >&2
+  confinement='signer.confinement.require = false'
+fi
 
 folder=$(mktemp --directory --tmpdir holdfast-tutorial.XXXXXX)
 cd "$folder"
@@ -53,7 +58,7 @@ replicas = ["localhost"]
 node.postgres = { host = "$folder/db", database = "$1", user = "holdfast", tls = "disable" }
 node.bitcoind = { url = "127.0.0.1:18443", cookie_file = "$folder/btc/regtest/.cookie" }
 signer.data_dir = "$folder/$1-keys"
-signer.confinement.require = false      # lets the signer run before Linux 6.7
+$confinement
 $2
 END
 }
