@@ -392,6 +392,9 @@ lint: system-lint clippy
 	cd deploy/monitoring && promtool check rules alerts.yml && promtool test rules *_test.yml
 	@echo 'checking that ring, a second cryptography library, is only in the tests'
 	@! $(CARGO) tree --quiet --locked --package holdfast-node --package holdfast-cli --package holdfast-signer --edges normal --invert ring 2>/dev/null | grep .
+	@echo 'checking that the lean signer has no client of AWS'
+	@lean=$$($(CARGO) tree --quiet --locked --no-default-features --package holdfast-signer --package holdfast-warden --edges normal) && \
+		! echo "$$lean" | grep -E ' aws-(config|sdk|smithy)'
 
 man: build
 	@for program in holdfast holdfast-front holdfast-gateway holdfast-node holdfast-signer; do \
