@@ -196,7 +196,7 @@ impl Bench {
         let commitment = channel.commitment(&keys, true);
         let theirs = parameters_to_ldk("parameters", &parameters(&self.peer, &keys, true), channel.funding()).unwrap();
         let fields = CommitmentFields::from_wire("commitment", &commitment).unwrap();
-        let built = fields.build(&theirs.as_counterparty_broadcastable(), secp256k1::SECP256K1).unwrap();
+        let built = fields.build(&theirs.as_counterparty_broadcastable(), bitcoin::secp256k1::SECP256K1).unwrap();
         let signed = self.peer.sign_counterparty_commitment(&theirs, &built).unwrap();
         v1::ValidateHolderCommitmentRequest {
             term: 1,

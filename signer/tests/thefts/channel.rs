@@ -2,7 +2,7 @@
 
 use bitcoin::{
     Network, OutPoint, Transaction, TxIn,
-    secp256k1::{All, Secp256k1},
+    secp256k1::{All, SECP256K1, Secp256k1},
 };
 use holdfast_proto::{
     error::Error,
@@ -319,7 +319,7 @@ fn parameters(
 }
 
 pub fn secp() -> &'static Secp256k1<All> {
-    secp256k1::SECP256K1
+    SECP256K1
 }
 
 pub fn nth(number: u64) -> CommitmentNumber {
