@@ -3,7 +3,7 @@
 //! LDK pushes monitor updates, small records, transactions and messages into the [`queue`]. The [`committer`] writes the
 //! state in one batch with the channel manager, and only then releases the transactions and messages.
 //!
-//! This crate may use the store's traits, the signer's client and LDK's traits. It knows no payment, peer or request.
+//! This crate may use the store's traits, the signer's client, `holdfast-encoding` and LDK's traits, and no other crate of the leader.
 
 pub mod broadcaster;
 pub mod checkpoints;

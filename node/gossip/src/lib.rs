@@ -2,7 +2,7 @@
 //!
 //! Nothing here moves money or changes a channel. A stored graph is only a cache, so its loss costs time and no funds.
 //!
-//! This crate may use `holdfast-requests`, `holdfast-routing`, LDK's graph and the store's caches. Callers pass in the
+//! This crate may use `holdfast-requests`, the crates below it, `holdfast-routing` and LDK's graph. Callers pass in the
 //! channels, because LDK's channel manager depends on this crate's router.
 
 pub mod announcement;

@@ -7,8 +7,8 @@
 //!
 //! Nothing that a peer sends, and no outage of another part, may close a channel that could stay open (P7).
 //!
-//! This crate may use `holdfast-commit`, `holdfast-requests`, `holdfast-gossip`, the hub, the wallet and the chain. Payments
-//! and withdrawals are above it.
+//! This crate may use `holdfast-commit`, `holdfast-requests`, `holdfast-gossip` and the crates below them. Payments and
+//! withdrawals are above it.
 
 pub mod channels;
 pub mod ldk;

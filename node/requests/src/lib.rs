@@ -9,7 +9,8 @@
 //! - [`restore`]: holds the node back if its database is an old copy.
 //! - [`quarantine`]: sets aside what has crashed the last leaders.
 //!
-//! This crate may use `holdfast-commit`, the store's traits, the signer's client, the wallet and the chain. It knows no channel.
+//! This crate may use `holdfast-commit`, the store's traits, the signer's client, signed orders, the hub, the wallet and the chain.
+//! It does not use LDK's channel manager.
 
 pub mod calls;
 pub mod clock;

@@ -68,7 +68,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (39, "definitions", include_str!("../../migrations/0039_definitions.sql")),
 ];
 
-/// Each file is a short step. A leader commits between two of them, so a function comes before the file that calls it.
+/// Each file is a short step. A leader commits between two of them, so a new function comes before the file that calls it.
 const DEFINITIONS: &[&str] = &[
     include_str!("../../schema/text.sql"),
     include_str!("../../schema/ledger.sql"),
