@@ -8,7 +8,7 @@ pub fn encode(object: &impl Writeable, about: usize) -> Vec<u8> {
 }
 
 /// Replaces the content of `bytes`, and keeps its memory.
-pub fn encode_over(object: &impl Writeable, mut bytes: Vec<u8>) -> Vec<u8> {
+pub(crate) fn encode_over(object: &impl Writeable, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.clear();
     object.write(&mut bytes).expect("a vector takes everything");
     bytes

@@ -384,14 +384,14 @@ impl CommitQueue {
 }
 
 impl Pending {
-    pub fn add_monitor(&mut self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) {
+    pub(crate) fn add_monitor(&mut self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) {
         self.monitors.push(write);
         self.acks.extend(ack);
         self.asks.extend(asks);
     }
 
     /// Counts a held message and returns its number.
-    pub fn hold_message(&mut self) -> u64 {
+    pub(crate) fn hold_message(&mut self) -> u64 {
         self.held += 1;
         self.held
     }
@@ -439,7 +439,7 @@ impl Pending {
     }
 
     /// Whether the batch must include the channel manager. Key-value records do not need it.
-    pub fn needs_manager(&self) -> bool {
+    pub(crate) fn needs_manager(&self) -> bool {
         self.changes() > 0 || !self.packages.is_empty() || !self.snapshots.is_empty() || self.held > self.released
     }
 

@@ -139,7 +139,7 @@ pub fn knows(graph: &ReadOnlyNetworkGraph<'_>, node: &PublicKey) -> bool {
 }
 
 /// Whether a public channel can take the amount to `peer` from somebody else than `us`.
-pub fn leads_to(graph: &ReadOnlyNetworkGraph<'_>, peer: NodeId, us: NodeId, amount_msat: u64) -> bool {
+pub(crate) fn leads_to(graph: &ReadOnlyNetworkGraph<'_>, peer: NodeId, us: NodeId, amount_msat: u64) -> bool {
     let channels = graph.node(&peer).into_iter().flat_map(|node| &node.channels);
     channels.filter_map(|id| graph.channel(*id)).any(|it| {
         let (from, policy) =

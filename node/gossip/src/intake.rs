@@ -107,7 +107,7 @@ impl Intake {
     }
 
     /// The block of the newest channel that the graph had when this term began.
-    pub fn newest_stored_block(&self) -> Option<u32> {
+    pub(crate) fn newest_stored_block(&self) -> Option<u32> {
         self.newest_stored_block
     }
 

@@ -27,7 +27,7 @@ thread_local! {
 }
 
 /// Says which of its ways the message that LDK is routing shall take. The best way has the number 0.
-pub fn next_turn() -> usize {
+pub(crate) fn next_turn() -> usize {
     TURNS.with_borrow_mut(VecDeque::pop_front).unwrap_or(0)
 }
 

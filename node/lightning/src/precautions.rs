@@ -23,7 +23,7 @@ pub fn check_address(keys: &RemoteKeys) -> Result<(), Error> {
 }
 
 /// Returns what the node lacks for a new channel. Blocks. If no signer answers, their word at our start counts.
-pub fn missing_for_channel(keys: &RemoteKeys) -> Option<Missing> {
+pub(crate) fn missing_for_channel(keys: &RemoteKeys) -> Option<Missing> {
     channel_lacks(keys.info(), || keys.current_info())
 }
 

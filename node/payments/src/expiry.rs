@@ -130,7 +130,7 @@ impl Expiry {
     }
 
     /// Keeps an invoice from being reported as expired, or ends that. One that has been reported stays expired.
-    pub fn set_spared(&self, sequence: u64, expires_s: u64, is_spared: bool) {
+    pub(crate) fn set_spared(&self, sequence: u64, expires_s: u64, is_spared: bool) {
         let expired = &mut self.state().expired;
         let has_changed = match is_spared {
             true => !expired.covers(sequence, expires_s) && expired.spared.insert(sequence),
@@ -171,7 +171,7 @@ pub fn expires_s(invoice: &SignedRawBolt11Invoice) -> u64 {
 }
 
 /// When the BOLT 11 invoice of a row expires, if it has one.
-pub fn of_row(row: &PaymentRow) -> Option<u64> {
+pub(crate) fn of_row(row: &PaymentRow) -> Option<u64> {
     // `Bolt11Invoice` would verify the signature again.
     row.invoice.as_ref()?.parse::<SignedRawBolt11Invoice>().ok().as_ref().map(expires_s)
 }

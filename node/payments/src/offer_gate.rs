@@ -51,7 +51,7 @@ impl KnownOffers {
         self.disabled().insert(id, key);
     }
 
-    pub fn is_disabled(&self, id: &OfferId) -> bool {
+    pub(crate) fn is_disabled(&self, id: &OfferId) -> bool {
         self.disabled().contains_key(&id.0)
     }
 
@@ -61,7 +61,7 @@ impl KnownOffers {
     }
 
     /// Keeps the fee limit of a payment until its invoice arrives.
-    pub fn limit_fee(&self, payment_id: &[u8; 32], max_fee_msat: u64) {
+    pub(crate) fn limit_fee(&self, payment_id: &[u8; 32], max_fee_msat: u64) {
         self.kv.put(FEE_LIMITS, &hex::encode(payment_id), max_fee_msat.to_be_bytes().to_vec());
     }
 

@@ -49,7 +49,7 @@ pub fn undecided_message(hash: [u8; 32], row: Option<PaymentRow>) -> v1::Payment
 }
 
 /// An outbound HTLC that has ended.
-pub struct EndedPart<'a> {
+pub(crate) struct EndedPart<'a> {
     pub payment_id: [u8; 32],
     pub path: &'a Path,
     /// As LDK reports them, in steps of 100 ms.
@@ -59,7 +59,7 @@ pub struct EndedPart<'a> {
     pub reported: Option<Failure>,
 }
 
-pub fn outbound_part(part_id: [u8; 32], ended: EndedPart<'_>) -> PaymentPart {
+pub(crate) fn outbound_part(part_id: [u8; 32], ended: EndedPart<'_>) -> PaymentPart {
     let EndedPart { payment_id, path, hold_times, failure, failed_channel, reported } = ended;
     let mut hops = hops(path);
     if let Some(reported) = reported
@@ -117,7 +117,11 @@ fn inbound_part(part_id: [u8; 32], payment_id: [u8; 32], htlc: &ClaimedHTLC) -> 
 
 /// The HTLCs of a received payment. They get the same names when LDK repeats the event. `payment_id` distinguishes
 /// payments with the same hash. LDK has none for payments that it claimed before version 0.1.
-pub fn inbound_parts(hash: PaymentHash, payment_id: Option<PaymentId>, htlcs: &[ClaimedHTLC]) -> Vec<PaymentPart> {
+pub(crate) fn inbound_parts(
+    hash: PaymentHash,
+    payment_id: Option<PaymentId>,
+    htlcs: &[ClaimedHTLC],
+) -> Vec<PaymentPart> {
     let mut htlcs: Vec<_> = htlcs.iter().collect();
     htlcs.sort_by_key(|htlc| (htlc.channel_id.0, htlc.value_msat, htlc.cltv_expiry));
     let payment = payment_id.map_or(hash.0, |id| id.0);
@@ -136,7 +140,7 @@ pub fn inbound_parts(hash: PaymentHash, payment_id: Option<PaymentId>, htlcs: &[
 
 /// The name of an outbound HTLC that succeeded. LDK reports it again after a restart if its channel has closed, so the name
 /// depends only on the content. The sender gives no two HTLCs of one payment the same [identity](part_identity).
-pub fn succeeded_part_id(payment_id: [u8; 32], path: &Path) -> [u8; 32] {
+pub(crate) fn succeeded_part_id(payment_id: [u8; 32], path: &Path) -> [u8; 32] {
     let mut engine = sha256::Hash::engine();
     engine.input(b"a part of a payment that succeeded");
     engine.input(&payment_id);
@@ -145,7 +149,7 @@ pub fn succeeded_part_id(payment_id: [u8; 32], path: &Path) -> [u8; 32] {
 }
 
 /// The reason why a part failed, as its row stores it.
-pub fn path_failure(failure: &PathFailure, by_payee: bool) -> String {
+pub(crate) fn path_failure(failure: &PathFailure, by_payee: bool) -> String {
     let reason = match failure {
         PathFailure::InitialSend { err } => {
             tracing::info!(?err, "an HTLC could not leave the node");
@@ -158,7 +162,7 @@ pub fn path_failure(failure: &PathFailure, by_payee: bool) -> String {
 }
 
 /// The reason why LDK has given a payment up.
-pub fn payment_failure(reason: Option<PaymentFailureReason>, had_invoice: bool) -> FailureReason {
+pub(crate) fn payment_failure(reason: Option<PaymentFailureReason>, had_invoice: bool) -> FailureReason {
     match reason {
         // The node abandons payments whose payee sent no invoice in time, and those whose invoice the signer refuses.
         Some(PaymentFailureReason::UserAbandoned) if had_invoice => FailureReason::Refused,
@@ -289,7 +293,7 @@ pub fn part_message(row: PartRow) -> v1::PaymentPart {
     }
 }
 
-pub fn hop_message(hop: PartHop) -> v1::PaymentHop {
+pub(crate) fn hop_message(hop: PartHop) -> v1::PaymentHop {
     v1::PaymentHop { node_id: hex::encode(hop.node_id), short_channel_id: hop.channel, fee_msat: signed(hop.fee_msat) }
 }
 

@@ -14,7 +14,7 @@ use lightning::routing::router::{Path, Payee, Route, RouteParameters};
 
 /// BOLT 11's default `min_final_cltv_expiry_delta` is 18. The rest is room for blocks that are found while the payment
 /// travels.
-pub const FINAL_CLTV_DELTA: u32 = 42;
+pub(crate) const FINAL_CLTV_DELTA: u32 = 42;
 
 /// The longest route that fits into an onion, by LDK's count.
 const MOST_HOPS: u32 = 19;
@@ -52,7 +52,7 @@ impl Routes {
     }
 }
 
-pub fn obstacle_message(obstacle: Obstacle) -> v1::Obstacle {
+pub(crate) fn obstacle_message(obstacle: Obstacle) -> v1::Obstacle {
     match obstacle {
         Obstacle::NoChannel => v1::Obstacle::NoChannel,
         Obstacle::Balance { .. } | Obstacle::Slots | Obstacle::FunderDrained => v1::Obstacle::Balance,

@@ -96,7 +96,7 @@ impl NodeMetrics {
         self.slots_used.get_or_create(&Way { direction }).set(ratio);
     }
 
-    pub fn quarantined(&self, name: String, is_so: bool) {
+    pub(crate) fn quarantined(&self, name: String, is_so: bool) {
         if is_so {
             self.quarantined.get_or_create(&Named { name }).set(1);
         } else {

@@ -77,7 +77,7 @@ fn line(saved: &[u8], path: &Path, what: &str) -> Result<Option<SecretText>, Cus
 }
 
 /// Reads text from any editor. Its lines end with `\n`.
-pub fn read_text(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
+pub(crate) fn read_text(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
     text(&read(path, what)?, path, what)
 }
 

@@ -15,6 +15,8 @@
 //! - [`progress`]: how far the replicas' database has come; [`time`]: the time that all signers share.
 //!
 //! A rule either refuses or permits. No setting turns a refusal into a warning.
+//!
+//! This crate may use the kernel and the shared crates in `proto`, and no other crate of the signer.
 
 pub mod allowance;
 pub mod archive;
@@ -44,7 +46,7 @@ pub mod purses;
 pub mod quorum;
 pub mod receipts;
 pub mod revocation;
-pub mod sightings;
+pub(crate) mod sightings;
 pub mod spending;
 pub mod term;
 pub mod time;

@@ -159,7 +159,7 @@ impl Tally {
     }
 
     /// What was counted of the watchtower's fee for spending this output.
-    pub fn extra_fee(output: &OutPoint) -> Self {
+    pub(crate) fn extra_fee(output: &OutPoint) -> Self {
         Self::at(Purpose::of(b"outbid", &serialize(output)))
     }
 

@@ -100,7 +100,7 @@ impl Purpose {
     }
 
     /// Commitments of ours that spend a funding output, and pay less than nodes relay.
-    pub fn low_fee(funding: &OutPoint) -> Self {
+    pub(crate) fn low_fee(funding: &OutPoint) -> Self {
         Self::of(b"low-fee", &serialize(funding))
     }
 

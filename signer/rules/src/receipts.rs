@@ -104,7 +104,7 @@ pub fn declined(books: &dyn Books) -> Vec<Digest> {
 }
 
 /// Whether an invoice of ours has this hash, and an HTLC for it can still be in flight.
-pub fn is_invoiced(books: &dyn Books, hash: &Digest) -> bool {
+pub(crate) fn is_invoiced(books: &dyn Books, hash: &Digest) -> bool {
     valid_order(books, &Purpose::income(hash)).or_else(|| paid_invoice(books, hash)).is_some()
 }
 
@@ -159,7 +159,7 @@ fn may_grow(books: &dyn Books, hash: &Digest) -> bool {
 }
 
 /// Gives a receipt to an invoice of ours that the node pays in its books. No money moves, so the order is the whole proof.
-pub fn record_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
+pub(crate) fn record_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
     let missing_msat = msat.saturating_sub(noted_msat(books, &Tally::received(hash)));
     if missing_msat > 0 && !life::use_internal(books, hash, msat) {
         return Rule::Order

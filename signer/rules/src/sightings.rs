@@ -79,7 +79,7 @@ impl Sightings {
 
     /// `funding-spent`. LDK may ask for another commitment before it sees the one on the chain. Nobody gains by that:
     /// as long as the ledger has the one on the chain, HTLCs that are not in it cover nothing.
-    pub fn check_unspent(&self, next: Place) -> Result<(), Refusal> {
+    pub(crate) fn check_unspent(&self, next: Place) -> Result<(), Refusal> {
         match self.spent {
             Some((height, _)) if self.on_chain.is_none_or(|on_chain| on_chain.is_shared_with(next)) => {
                 Rule::FundingSpent.refuse(format!("the funding output was spent in block {height}"))

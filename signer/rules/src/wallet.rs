@@ -73,7 +73,7 @@ const UNKNOWN_INPUT_VB: u64 = 450;
 
 /// How much more the `kept` coins lose than coins of the wallet with the values `before`, when they are spent at the
 /// defended fee rate.
-pub fn later_cost(limits: &RulesConfig, before: impl Iterator<Item = Amount>, kept: &[TxOut]) -> Amount {
+pub(crate) fn later_cost(limits: &RulesConfig, before: impl Iterator<Item = Amount>, kept: &[TxOut]) -> Amount {
     let rate = u64::from(limits.defended_fee_rate_sat_per_vb);
     let cost = |value: Amount, vb: u64| value.min(Amount::from_sat(vb * rate));
     let after: Amount = kept.iter().map(|coin| cost(coin.value, input_vb(limits, &coin.script_pubkey))).sum();

@@ -247,7 +247,7 @@ impl SignerCore {
     }
 
     /// Why the signer is not ready, if it is not.
-    pub fn not_ready(&self) -> Option<String> {
+    pub(crate) fn not_ready(&self) -> Option<String> {
         self.readiness.not_ready()
     }
 

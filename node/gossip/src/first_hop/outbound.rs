@@ -37,7 +37,7 @@ pub fn sendable_msat(channel: &ChannelDetails, limits: &CloseLimits) -> u64 {
 }
 
 /// Returns a copy of the channel that has our limit in place of LDK's, for the pathfinder.
-pub fn as_first_hop(channel: &ChannelDetails, limits: &CloseLimits) -> ChannelDetails {
+pub(crate) fn as_first_hop(channel: &ChannelDetails, limits: &CloseLimits) -> ChannelDetails {
     ChannelDetails { next_outbound_htlc_limit_msat: sendable_msat(channel, limits), ..channel.clone() }
 }
 

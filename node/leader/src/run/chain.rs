@@ -53,7 +53,7 @@ pub struct Chain {
 }
 
 /// Where the blocks come from, and where to begin.
-pub struct Synced {
+pub(crate) struct Synced {
     pub bitcoind: Arc<Bitcoind>,
     pub source: Arc<SignerFirst>,
     pub network: Network,

@@ -108,7 +108,7 @@ pub fn decide(policy: &Acceptance, request: &ChannelRequest, holdings: &Holdings
 }
 
 /// Whether the signers take a channel without anchors that has this capacity.
-pub fn check_bound(loss: &Loss, capacity_sat: u64) -> Result<(), Refusal> {
+pub(crate) fn check_bound(loss: &Loss, capacity_sat: u64) -> Result<(), Refusal> {
     match loss.channel_room_sat {
         Some(room_sat) if capacity_sat > room_sat => Err(Refusal::Bound { room_sat }),
         _ => Ok(()),

@@ -27,7 +27,7 @@ pub fn free(loss: &Loss, manager: &ChannelManager, limits: &CloseLimits) -> Opti
 }
 
 /// Whether a channel of ours needs places: it has no order, or the signers' `limits` include a cap for the order's author.
-pub fn are_needed(order: &[u8], limits: &[Limit]) -> bool {
+pub(crate) fn are_needed(order: &[u8], limits: &[Limit]) -> bool {
     let author = SignedOrder::decode(order).ok().as_ref().and_then(claimed_author);
     author.is_none_or(|author| limits.iter().any(|limit| limit.name == format!("orders-by:{}", author.name)))
 }
@@ -41,7 +41,7 @@ pub fn kept_for_named_peers(loss: &Loss) -> u64 {
 ///
 /// For each of its channels, its confirmed ones must hold what closing one place can cost. So neither tiny channels nor
 /// unfunded ones lead to the kept places.
-pub fn is_established(loss: &Loss, channels: &[ChannelDetails]) -> bool {
+pub(crate) fn is_established(loss: &Loss, channels: &[ChannelDetails]) -> bool {
     let prices = Prices::at(loss.defended_fee_rate_sat_per_vb.try_into().unwrap_or(u32::MAX));
     let ready = channels.iter().filter(|channel| channel.is_channel_ready);
     let ready_sat: u64 = ready.map(|channel| channel.channel_value_satoshis).sum();

@@ -65,7 +65,7 @@ impl Exposure {
     }
 
     /// Adds a channel that is about to be opened.
-    pub fn with_new(mut self, capacity_sat: u64) -> Self {
+    pub(crate) fn with_new(mut self, capacity_sat: u64) -> Self {
         self.channels.push(Exposed { worth_sat: capacity_sat, htlcs: 0, stage: Stage::Opening });
         self
     }

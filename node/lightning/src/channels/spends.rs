@@ -121,13 +121,13 @@ impl ChannelSpends {
     }
 
     /// The commitments in blocks that no recovery has examined yet, with their heights.
-    pub fn unexamined(&self) -> Vec<(Transaction, u32)> {
+    pub(crate) fn unexamined(&self) -> Vec<(Transaction, u32)> {
         let records = self.records();
         let waiting = records.values().filter(|record| record.awaits_examination());
         waiting.filter_map(|record| Some((record.tx.clone(), record.height?))).collect()
     }
 
-    pub fn set_examined(&self, txid: Txid, is_examined: bool) {
+    pub(crate) fn set_examined(&self, txid: Txid, is_examined: bool) {
         if let Some(record) = self.records().get_mut(&txid) {
             record.is_examined = is_examined;
         }

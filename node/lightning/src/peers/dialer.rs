@@ -174,7 +174,7 @@ impl Dialer {
     }
 
     /// Forgets a peer whose last channel has closed, unless an operator added the peer.
-    pub fn has_no_channel(&self, node_id: &PublicKey) {
+    pub(crate) fn has_no_channel(&self, node_id: &PublicKey) {
         let mut wanted = self.lock();
         if wanted.get(node_id).is_none_or(|peer| !peer.persistent) {
             wanted.remove(node_id);

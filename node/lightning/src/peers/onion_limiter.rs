@@ -67,7 +67,7 @@ impl OnionLimiter {
     }
 
     /// Counts a message of `peer`. Returns false if it exceeds a limit.
-    pub fn may_open(&self, peer: PublicKey, has_channel: bool) -> bool {
+    pub(crate) fn may_open(&self, peer: PublicKey, has_channel: bool) -> bool {
         let now = Instant::now();
         if self.taken().take(peer, has_channel, now) {
             return true;

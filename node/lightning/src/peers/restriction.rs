@@ -37,12 +37,12 @@ impl Restriction {
         Ok(Self { cap_msat: Self::cap_msat(kv), ..own })
     }
 
-    pub fn cap_msat(kv: &BufferedKv) -> Option<u64> {
+    pub(crate) fn cap_msat(kv: &BufferedKv) -> Option<u64> {
         // The signers enforce their bound themselves.
         stored::read_or_skip(kv, NAMESPACE, ALL, stored::be_u64)
     }
 
-    pub fn set_cap(kv: &BufferedKv, cap_msat: Option<u64>) {
+    pub(crate) fn set_cap(kv: &BufferedKv, cap_msat: Option<u64>) {
         match cap_msat {
             Some(msat) => kv.put(NAMESPACE, ALL, msat.to_be_bytes().into()),
             None => kv.delete(NAMESPACE, ALL),

@@ -77,7 +77,7 @@ impl Withdrawal {
     }
 
     /// Uses up the key of a failed one. Release d57b3a5 reads no record, but refuses a key of another request.
-    pub fn close_key(&self) -> Effect {
+    pub(crate) fn close_key(&self) -> Effect {
         let mark = failure_mark(&self.request);
         Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark }
     }
@@ -91,7 +91,7 @@ impl Withdrawal {
     }
 
     /// Whether it is stopped, but clients must not refund it yet.
-    pub fn is_failing(&self) -> bool {
+    pub(crate) fn is_failing(&self) -> bool {
         self.is_open() && !self.may_be_sent()
     }
 

@@ -46,14 +46,14 @@ pub fn reporter(kv: Arc<BufferedKv>, restore: Arc<Restore>) -> Box<TellUnknownPa
 
 /// How far this leader has come with its search of the mempool.
 #[derive(Default)]
-pub struct MempoolSearch {
+pub(crate) struct MempoolSearch {
     done: OnceCell<()>,
     has_read_all: AtomicBool,
 }
 
 impl MempoolSearch {
     /// Notes that the wallet has seen every transaction of the mempool. That is enough if bitcoind refuses the search.
-    pub fn note_all_read(&self) {
+    pub(crate) fn note_all_read(&self) {
         self.has_read_all.store(true, Ordering::Release);
     }
 }

@@ -74,7 +74,12 @@ impl ClosedChannels {
 
     /// The fee of a forward from this closed channel, before the cost of claiming it; zero if its HTLC has no output.
     /// `None` if the forward was reported before, or if the record of the close lacks it.
-    pub fn fee_of_new_forward(&self, _: &CommitLock<'_>, incoming: ChannelId, forwarded_msat: u64) -> Option<u64> {
+    pub(crate) fn fee_of_new_forward(
+        &self,
+        _: &CommitLock<'_>,
+        incoming: ChannelId,
+        forwarded_msat: u64,
+    ) -> Option<u64> {
         let sat = forwarded_msat / 1000;
         let htlc = self.take(incoming, |htlc| htlc.amount_sat == sat || htlc.amount_sat > sat && !htlc.is_dust)?;
         Some((htlc.amount_sat * 1000).saturating_sub(forwarded_msat))
@@ -82,7 +87,7 @@ impl ClosedChannels {
 
     /// LDK has reported a forward with its fee. If the manager did not know of the close yet, the record has that HTLC,
     /// which must not account for a repeat of the report.
-    pub fn reported_with_fee(&self, _: &CommitLock<'_>, incoming: ChannelId, received_msat: u64) {
+    pub(crate) fn reported_with_fee(&self, _: &CommitLock<'_>, incoming: ChannelId, received_msat: u64) {
         self.take(incoming, |htlc| htlc.amount_sat == received_msat / 1000);
     }
 
@@ -109,7 +114,13 @@ impl ClosedChannels {
 
     /// Whether claiming a payment of this amount would bring it in whole. A close gives HTLCs that are too small
     /// for an output to the miners. A channel that has moved on in lost commits may have returned its HTLCs.
-    pub fn can_claim(&self, _: &CommitLock<'_>, manager: &ChannelManager, hash: [u8; 32], amount_msat: u64) -> bool {
+    pub(crate) fn can_claim(
+        &self,
+        _: &CommitLock<'_>,
+        manager: &ChannelManager,
+        hash: [u8; 32],
+        amount_msat: u64,
+    ) -> bool {
         let mut open = manager.list_channels();
         open.retain(|channel| !self.restore.has_moved_on(&channel.channel_id));
         let htlcs = open.iter().flat_map(|channel| &channel.pending_inbound_htlcs);

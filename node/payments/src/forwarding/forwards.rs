@@ -27,7 +27,7 @@ use super::{absent::AbsentPeers, screening::Screening};
 /// How long forwarding waits after a takeover for peers that may still connect.
 const PATIENCE: Duration = Duration::from_secs(3);
 /// How long after a takeover an absent peer is still likely to come back.
-pub const YOUTH: Duration = Duration::from_secs(20);
+pub(crate) const YOUTH: Duration = Duration::from_secs(20);
 const LOOK: Duration = Duration::from_millis(5);
 
 /// Forwards HTLCs when it is time.
@@ -99,13 +99,13 @@ impl Forwards {
     }
 
     /// Whether a payment without a route may have one soon, because peers are still reconnecting.
-    pub fn peers_may_come(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
+    pub(crate) fn peers_may_come(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
         let is_young = self.undisturbed(dialer) < YOUTH;
         self.absent.any(manager, |peer| is_young || dialer.is_hopeful(peer))
     }
 
     /// It is not while a channel may become usable soon: its peer is about to resume it, or is being dialed for the first time.
-    pub fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
+    pub(crate) fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
         self.undisturbed(dialer) >= PATIENCE || !self.absent.any(manager, |peer| dialer.is_hopeful(peer))
     }
 

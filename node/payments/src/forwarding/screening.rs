@@ -220,7 +220,7 @@ impl Screening {
 
     /// Signs an invoice for a hash that others may know, unless an HTLC with that hash has come in. The signer may
     /// have agreed to forward it, and would refuse that once it has signed the invoice.
-    pub fn unless_forwarding<T>(
+    pub(crate) fn unless_forwarding<T>(
         &self,
         manager: &impl AChannelManager,
         hash: PaymentHash,

@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 const NAMESPACE: &str = "holds";
 
 /// How many blocks before LDK's deadline a held payment is cancelled.
-pub const MARGIN_BLOCKS: u32 = 6;
+pub(crate) const MARGIN_BLOCKS: u32 = 6;
 
 /// An ended hold invoice is remembered until nobody can pay it any more. LDK accepts payments for two hours after the
 /// expiry, by the time of the newest block, which may be two hours ahead. One more hour allows for wrong clocks.

@@ -142,7 +142,7 @@ impl Record {
         since_epoch().saturating_sub(self.since)
     }
 
-    pub fn time_left(&self) -> Duration {
+    pub(crate) fn time_left(&self) -> Duration {
         self.budget.timeout.saturating_sub(self.age())
     }
 }
@@ -195,7 +195,7 @@ impl Entry {
     }
 
     /// Notes that LDK has it. LDK would wait for an offer's invoice by a clock of its own.
-    pub fn handed_over(&mut self) {
+    pub(crate) fn handed_over(&mut self) {
         let awaits_invoice = matches!(self.record.job, Job::RequestInvoice { .. });
         self.due = awaits_invoice.then(|| Instant::now() + self.record.time_left().max(LEAST_WAIT));
         (self.record.stage, self.place) = (Stage::Begun, None);
@@ -322,7 +322,7 @@ impl Accepted {
     }
 
     /// LDK knows a payment until its last HTLC is gone, whatever its outcome.
-    pub fn is_in_ldk(&self, id: &[u8; 32]) -> bool {
+    pub(crate) fn is_in_ldk(&self, id: &[u8; 32]) -> bool {
         self.manager.list_recent_payments().iter().any(|payment| id_of(payment) == *id)
     }
 
@@ -344,7 +344,7 @@ impl Accepted {
     }
 
     /// Notes why the signers have refused the invoice of an offer or a refund. LDK's failure will not say it.
-    pub fn invoice_refused(&self, locked: &CommitLock<'_>, id: [u8; 32], error: &Error) {
+    pub(crate) fn invoice_refused(&self, locked: &CommitLock<'_>, id: [u8; 32], error: &Error) {
         let awaits_invoice = |entry: &Entry| matches!(entry.record.job, Job::RequestInvoice { .. } | Job::AwaitInvoice);
         if let Some(mut entry) = self.get(&id).filter(awaits_invoice) {
             entry.record.refusal = stored_refusal(error);
@@ -353,7 +353,7 @@ impl Accepted {
     }
 
     /// Notes the failure of an HTLC. After a restart, LDK can report one again that the record no longer has.
-    pub fn part_failed(
+    pub(crate) fn part_failed(
         &self,
         locked: &CommitLock<'_>,
         id: [u8; 32],
@@ -372,7 +372,7 @@ impl Accepted {
     }
 
     /// LDK has no HTLC left under one of the payment's ids.
-    pub fn all_failed(
+    pub(crate) fn all_failed(
         &self,
         locked: &CommitLock<'_>,
         id: [u8; 32],
@@ -405,7 +405,7 @@ impl Accepted {
     }
 
     /// Returns the payment whose part the probe has tried out, if any.
-    pub fn probe_ended(&self, locked: &CommitLock<'_>, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
+    pub(crate) fn probe_ended(&self, locked: &CommitLock<'_>, probe: PaymentId, has_failed: bool) -> Option<[u8; 32]> {
         let id = self.entries().iter().find(|(_, entry)| entry.record.probe == Some(probe.0)).map(|(id, _)| *id)?;
         let mut entry = self.get(&id)?;
         if has_failed {
@@ -425,7 +425,7 @@ impl Accepted {
         self.fail_with(locked, id, hash, reason, None);
     }
 
-    pub fn fail_with(
+    pub(crate) fn fail_with(
         &self,
         locked: &CommitLock<'_>,
         id: [u8; 32],
@@ -540,7 +540,7 @@ fn id_of(payment: &RecentPaymentDetails) -> [u8; 32] {
 }
 
 /// A refusal as the obstacle of a row: a JSON string, where the router's obstacles are objects.
-pub fn stored_refusal(error: &Error) -> Option<String> {
+pub(crate) fn stored_refusal(error: &Error) -> Option<String> {
     matches!(error, Error::Refused { .. } | Error::Misuse { .. })
         .then(|| serde_json::Value::String(error.to_string()).to_string())
 }

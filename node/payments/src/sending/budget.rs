@@ -8,9 +8,9 @@ use lightning::{ln::channelmanager::Retry, routing::router::RouteParametersConfi
 use serde::{Deserialize, Serialize};
 
 /// How long a payment tries other routes, unless the payer or the kind of payment says otherwise.
-pub const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(15);
+pub(crate) const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(15);
 /// LDK forgets its own retries in a takeover, so the [driver](super::drive) makes them all.
-pub const NO_RETRY: Retry = Retry::Attempts(0);
+pub(crate) const NO_RETRY: Retry = Retry::Attempts(0);
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Budget {

@@ -32,7 +32,7 @@ pub fn bolt12_id(mut random: [u8; 32]) -> [u8; 32] {
 }
 
 /// A further id for LDK. `None` for a BOLT 12 payment that release d57b3a5 has begun.
-pub fn further_id(id: [u8; 32], hash: [u8; 32], mut random: [u8; 32]) -> Option<PaymentId> {
+pub(crate) fn further_id(id: [u8; 32], hash: [u8; 32], mut random: [u8; 32]) -> Option<PaymentId> {
     let mark = if id == hash { OF_HASH } else { (bolt12_id(id) == id).then_some(OF_BOLT12)? };
     random[..16].copy_from_slice(&id[..16]);
     random[16..24].copy_from_slice(mark);

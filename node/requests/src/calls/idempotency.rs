@@ -95,7 +95,7 @@ impl Turns {
 
     /// Runs `work` while no other call uses the key. Dropping this future does not stop work that has begun: the work
     /// keeps the key until it is done.
-    pub async fn see_through<T: Send + 'static>(
+    pub(crate) async fn see_through<T: Send + 'static>(
         &self,
         key: Option<&str>,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,

@@ -62,7 +62,7 @@ impl PendingSend {
     }
 
     /// Like [`Self::all`], but fails if a record is damaged.
-    pub fn try_all(kv: &BufferedKv) -> Result<Vec<Self>, stored::Damaged> {
+    pub(crate) fn try_all(kv: &BufferedKv) -> Result<Vec<Self>, stored::Damaged> {
         let read = |name: &String| stored::read(kv, NAMESPACE, name, stored::json::<Self>).transpose();
         kv.names(NAMESPACE).iter().filter_map(read).collect()
     }

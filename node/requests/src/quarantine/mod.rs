@@ -41,7 +41,7 @@ pub use self::{search::Crash, suspect::Suspect};
 use crate::{clock::unix_now, metrics::NodeMetrics};
 
 /// The rule that refuses what is set aside.
-pub const QUARANTINE: &str = "quarantine";
+pub(crate) const QUARANTINE: &str = "quarantine";
 /// Has an [`Entry`] under the name of each suspect that is set aside.
 const NAMESPACE: &str = "quarantine";
 /// An honest peer can be blamed for an HTLC that it has only passed on, so nothing stays for ever.

@@ -62,7 +62,7 @@ impl Origin {
 }
 
 /// As ldk-node derives LDK's seed from its 64 bytes.
-pub fn from_ldk_node(entropy: &[u8; 64]) -> Seed {
+pub(crate) fn from_ldk_node(entropy: &[u8; 64]) -> Seed {
     // A hash is not a valid key with a probability of 2^-127, and then ldk-node does not start either. The network only
     // changes how an extended key is printed.
     let mut master = Xpriv::new_master(Network::Bitcoin, entropy).expect("all but one in 2^127 hashes are valid keys");
@@ -72,7 +72,7 @@ pub fn from_ldk_node(entropy: &[u8; 64]) -> Seed {
 }
 
 /// As ldk-node derives LDK's seed from an English BIP 39 mnemonic. The passphrase may be empty.
-pub fn from_mnemonic(words: &str, passphrase: &str) -> Result<Seed, String> {
+pub(crate) fn from_mnemonic(words: &str, passphrase: &str) -> Result<Seed, String> {
     // Allocate the full capacity at once, because growing would leave copies in memory.
     let mut normal = Zeroizing::new(String::with_capacity(words.len()));
     for word in words.split_whitespace() {

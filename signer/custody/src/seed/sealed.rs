@@ -140,7 +140,7 @@ impl SealedSeed {
     }
 
     /// Reads the file, whichever node it belongs to.
-    pub fn read_any(path: &Path) -> Result<Self, CustodyError> {
+    pub(crate) fn read_any(path: &Path) -> Result<Self, CustodyError> {
         let text = private_file::read_text(path, "sealed seed")?;
         let document: Document = toml::from_str(text.as_str()).map_err(|e| fail(path, e.message()))?;
         Self::try_from(document).map_err(|e| fail(path, e))
@@ -170,7 +170,7 @@ pub fn refuse_existing(path: &Path) -> Result<(), CustodyError> {
 
 impl Header {
     /// The associated data of the AEAD: every field of the header, each after its length.
-    pub fn associated_data(&self) -> Vec<u8> {
+    pub(crate) fn associated_data(&self) -> Vec<u8> {
         let mut data = Vec::new();
         let mut put = |field: &[u8]| {
             data.extend_from_slice(&(field.len() as u32).to_be_bytes());

@@ -65,12 +65,12 @@ pub enum Need {
 }
 
 /// Each of the 4096 records of notes has its own quota, because a replica can aim at one, and each change rewrites it.
-pub fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(), Refusal> {
+pub(crate) fn check_note(books: &dyn Books, of: &impl Amount, need: Need) -> Result<(), Refusal> {
     check_note_after(books, of, need, 0)
 }
 
 /// The same if so many other notes come into its record first.
-pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others: u64) -> Result<(), Refusal> {
+pub(crate) fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others: u64) -> Result<(), Refusal> {
     let purpose = of.key();
     let notes = books.orders(purpose.bucket());
     if notes.is_some_and(|notes| notes.0.contains_key(&purpose)) {
@@ -84,7 +84,7 @@ pub fn check_note_after(books: &dyn Books, of: &impl Amount, need: Need, others:
 }
 
 /// Limits the grants of the allowance. All others need an order or an HTLC, which have their own limits.
-pub fn check_grant(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
+pub(crate) fn check_grant(books: &dyn Books, hash: &Digest) -> Result<(), Refusal> {
     if purses::grant(books, hash).is_some() {
         return Ok(());
     }
@@ -142,7 +142,7 @@ fn most_daily_growth(bound: Bound) -> u64 {
 }
 
 /// Whether the archive may grow further today.
-pub fn has_archive_room(books: &dyn Books) -> bool {
+pub(crate) fn has_archive_room(books: &dyn Books) -> bool {
     archive::growth(books) < most_daily_growth(books.bound())
 }
 
@@ -187,12 +187,12 @@ pub fn check_channel(books: &dyn Books, before: &ChannelState, next: &ChannelSta
 }
 
 /// The node stops adding HTLCs long before a refusal would hold their channels.
-pub fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
+pub(crate) fn check_payment(books: &dyn Books) -> Result<(), Refusal> {
     check_channels(books, 0, 70)
 }
 
 /// Strangers can cause forwards, so ordered payments and invoices go on after those have stopped.
-pub fn check_ordered_payment(books: &dyn Books) -> Result<(), Refusal> {
+pub(crate) fn check_ordered_payment(books: &dyn Books) -> Result<(), Refusal> {
     check_channels(books, 0, 90)
 }
 

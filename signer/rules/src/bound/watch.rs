@@ -25,7 +25,7 @@ impl Bound {
     }
 
     /// What is sure to be left of an output that still needs a sweep.
-    pub fn after_sweep_sat(self, sat: u64) -> u64 {
+    pub(crate) fn after_sweep_sat(self, sat: u64) -> u64 {
         sat.saturating_sub(self.prices.fee_sat(weight::SWEEP) + DUST_SAT)
     }
 }

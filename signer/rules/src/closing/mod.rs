@@ -10,7 +10,7 @@
 //!
 //! [`cost`] adds up the worst case. None of this draws on a purse, so a peer can hold up only their own channel.
 
-pub mod cost;
+pub(crate) mod cost;
 pub mod places;
 
 use std::collections::BTreeSet;

@@ -25,7 +25,7 @@ pub struct Account<'a> {
 
 impl Account<'_> {
     /// Returns by how much the worst case has grown, and the rule against that. `repaid_msat` need no cover.
-    pub fn loss_since(&self, before: &Self, repaid_msat: u64) -> Option<(Rule, u64)> {
+    pub(crate) fn loss_since(&self, before: &Self, repaid_msat: u64) -> Option<(Rule, u64)> {
         let (was, is) = (before.exposed_msat().max(repaid_msat), self.exposed_msat().max(repaid_msat));
         // Time alone makes the worst case a total loss. Even then, we must not give up what a claimed payment owes us.
         let claimed_msat = self.outgoing(|state, _| state == State::Settled);
@@ -45,7 +45,7 @@ impl Account<'_> {
 
     /// The least that new outgoing HTLCs cost. Nobody has paid for a loss that time has caused, so they cannot take the
     /// place of the HTLCs that it concerns.
-    pub fn least_cost_msat(&self, new: Vec<Listed>, repaid_msat: u64) -> u64 {
+    pub(crate) fn least_cost_msat(&self, new: Vec<Listed>, repaid_msat: u64) -> u64 {
         if new.is_empty() {
             return 0;
         }
@@ -70,7 +70,7 @@ impl Account<'_> {
     }
 
     /// The outgoing amount that no incoming HTLC covers, if the peers claim it at the worst moment.
-    pub fn exposed_msat(&self) -> u64 {
+    pub(crate) fn exposed_msat(&self) -> u64 {
         let htlcs = self.ledgers.iter().flat_map(|ledger| ledger.of(&self.hash));
         let moments: BTreeSet<u32> = htlcs.filter(|htlc| htlc.listed.outgoing).map(|htlc| htlc.listed.expiry).collect();
         let exposed_at = |moment: u32| {

@@ -13,7 +13,8 @@ const ABANDONED: u32 = 144;
 
 impl Ledger {
     /// Our balance if every payment fails that is not booked yet.
-    pub fn book_msat(&self) -> i64 {
+    #[cfg(test)]
+    pub(crate) fn book_msat(&self) -> i64 {
         self.book.msat()
     }
 

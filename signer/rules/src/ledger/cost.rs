@@ -5,7 +5,7 @@ use crate::{Rule, bytes::Digest, limits::MOST_BLOCKS};
 
 /// The peer may claim an outgoing HTLC until it expires. Then we need this many blocks to claim the incoming one. LDK
 /// forwards with at least 48.
-pub const EXPIRY_DELTA: u32 = 40;
+pub(crate) const EXPIRY_DELTA: u32 = 40;
 /// From this many blocks before its expiry, an incoming HTLC covers nothing. LDK fails it then to save its channel, even if
 /// the outgoing HTLC is still pending.
 pub const EXPIRED: u32 = 6;
@@ -54,7 +54,7 @@ impl Ledger {
 
     /// Anybody can send an HTLC with the hash of a payment that has lost its cover. If that counted
     /// as a gain, failing it would be a loss, and the refusal would hold the channel that it came through.
-    pub fn mark_strays(&mut self, before: &Self, is_exposed: impl Fn(&Digest) -> bool) {
+    pub(crate) fn mark_strays(&mut self, before: &Self, is_exposed: impl Fn(&Digest) -> bool) {
         let groups = self.htlcs.chunk_by_mut(|one, other| one.listed == other.listed);
         for equal in groups.filter(|equal| !equal[0].listed.outgoing) {
             let (hash, known) = (equal[0].listed.hash, &before.htlcs[before.equal_to(&equal[0].listed)]);

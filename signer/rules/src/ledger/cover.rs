@@ -27,7 +27,7 @@ impl Ledger {
     }
 
     /// The sum of a payment's incoming HTLCs that are pending, and whose forward may still be waiting.
-    pub fn forwardable_msat(&self, hash: &Digest, tip: u32) -> u64 {
+    pub(crate) fn forwardable_msat(&self, hash: &Digest, tip: u32) -> u64 {
         let waits = |htlc: &&Htlc| {
             !htlc.listed.outgoing && htlc.is_pending() && htlc.is_timely() && htlc.listed.expiry > tip + EXPIRY_DELTA
         };
@@ -35,7 +35,7 @@ impl Ledger {
     }
 
     /// Whether we have claimed an HTLC of up to `msat` on the chain, although its forward may still be waiting.
-    pub fn has_claimed_early(&self, hash: &Digest, msat: u64, tip: u32) -> bool {
+    pub(crate) fn has_claimed_early(&self, hash: &Digest, msat: u64, tip: u32) -> bool {
         let is_early = |htlc: &Htlc| htlc.is_settled() && htlc.listed.may_be_forwarded(tip);
         self.ended && self.of(hash).iter().any(|htlc| is_early(htlc) && htlc.listed.amount_msat <= msat)
     }
@@ -57,7 +57,7 @@ impl Ledger {
     }
 
     /// What this channel has brought in for a payment, or can still claim.
-    pub fn cover_msat(&self, hash: &Digest, height: u32) -> u64 {
+    pub(crate) fn cover_msat(&self, hash: &Digest, height: u32) -> u64 {
         Account { hash: *hash, ledgers: vec![self], is_income: false, height }.cover_msat()
     }
 

@@ -29,7 +29,7 @@ impl Fees {
     }
 
     /// The commitment's own fee, and the value of its anchors. The funder pays both.
-    pub fn commitment_sat(self) -> u64 {
+    pub(crate) fn commitment_sat(self) -> u64 {
         let (weight, anchors_sat) = if self.anchors { (weight::COMMITMENT, ANCHORS_SAT) } else { (WEIGHT, 0) };
         anchors_sat + self.sat_per_kw.saturating_mul(weight + weight::HTLC_OUTPUT * self.outputs) / 1000
     }

@@ -14,7 +14,7 @@
 mod account;
 mod booking;
 mod commitments;
-pub mod cost;
+pub(crate) mod cost;
 mod cover;
 mod fees;
 mod money;
@@ -109,7 +109,7 @@ enum State {
 
 impl Place {
     /// Whether one of the two transactions replaces the other in the ledger.
-    pub fn is_shared_with(self, other: Self) -> bool {
+    pub(crate) fn is_shared_with(self, other: Self) -> bool {
         self.index() == other.index()
     }
 
@@ -161,13 +161,13 @@ impl Ledger {
     }
 
     /// Only this transaction is left, because it is on the chain.
-    pub fn keep_only(&mut self, place: Place) {
+    pub(crate) fn keep_only(&mut self, place: Place) {
         (0..PLACES).filter(|other| *other != place.index()).for_each(|other| self.remove(other));
         self.ended = true;
     }
 
     /// Resolves an HTLC of a confirmed transaction: its recipient has `claimed` it, or nobody can any more.
-    pub fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
+    pub(crate) fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
         let place = place.index();
         let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
         // Strays come last. Fees may have taken them, so even a claim does not make them cover.
@@ -185,7 +185,7 @@ impl Ledger {
     /// A breach is final, so the unsettled outgoing HTLCs need no cover any more, and LDK fails them back.
     ///
     /// That gives a thief nothing: the peer could have failed them just before the breach.
-    pub fn forfeit_outgoing(&mut self) {
+    pub(crate) fn forfeit_outgoing(&mut self) {
         let unsettled = self.htlcs.iter_mut().filter(|htlc| htlc.listed.outgoing && !htlc.is_settled());
         unsettled.for_each(|htlc| htlc.states |= FORFEITED);
     }
@@ -232,7 +232,7 @@ impl Ledger {
         self.has_place(Place::Commitment(side, number))
     }
 
-    pub fn has_place(&self, place: Place) -> bool {
+    pub(crate) fn has_place(&self, place: Place) -> bool {
         self.balances[place.index()].is_some()
     }
 
@@ -270,7 +270,7 @@ impl Ledger {
     }
 
     /// Whether we can get our money without the peer: the channel exists, and we hold a commitment or it has closed.
-    pub fn is_enforceable(&self) -> bool {
+    pub(crate) fn is_enforceable(&self) -> bool {
         self.backed && (self.ended || self.has(Side::Holder, 0) || self.has(Side::Holder, 1))
     }
 
@@ -282,7 +282,7 @@ impl Ledger {
     /// The outgoing HTLCs that `before` does not have. Equal ones count one by one, and so does one that had ended.
     ///
     /// A payment can also grow by joining HTLCs of different commitments, which BOLT 2 rules out. Then all of them are new.
-    pub fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
+    pub(crate) fn new_outgoing(&self, before: &Self) -> impl Iterator<Item = Listed> {
         self.htlcs.chunk_by(|one, other| one.listed.hash == other.listed.hash).flat_map(move |payment| {
             let (hash, mut new) = (payment[0].listed.hash, Vec::new());
             for equal in
@@ -326,7 +326,7 @@ impl Ledger {
     }
 
     /// Whether an incoming HTLC of this hash has no preimage yet.
-    pub fn lacks_preimage(&self, hash: &Digest) -> bool {
+    pub(crate) fn lacks_preimage(&self, hash: &Digest) -> bool {
         self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.preimage.is_none())
     }
 
@@ -340,17 +340,17 @@ impl Ledger {
     }
 
     /// Whether an incoming HTLC of this hash is settled in some transactions, and still pending in others.
-    pub fn is_settling(&self, hash: &Digest) -> bool {
+    pub(crate) fn is_settling(&self, hash: &Digest) -> bool {
         self.of(hash).iter().any(|htlc| !htlc.listed.outgoing && htlc.is_pending() && htlc.is_settled())
     }
 
     /// Whether the peer can still claim an outgoing HTLC of this hash, even one that the kernel has booked as spent.
-    pub fn is_offering(&self, hash: &Digest) -> bool {
+    pub(crate) fn is_offering(&self, hash: &Digest) -> bool {
         self.of(hash).iter().any(|htlc| htlc.listed.outgoing && htlc.is_pending())
     }
 
     /// Whether the node may have claimed an HTLC of this hash that is still pending. It claims none that is only half added.
-    pub fn may_be_claiming(&self, hash: &Digest, tip: u32) -> bool {
+    pub(crate) fn may_be_claiming(&self, hash: &Digest, tip: u32) -> bool {
         let is_claimable = |htlc: &Htlc| self.places().all(|place| htlc.state(place) != State::Absent);
         let mut pending = self.of(hash).iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_pending());
         !self.ended && pending.any(|htlc| is_claimable(htlc) && (htlc.is_settled() || htlc.listed.expiry > tip))
@@ -361,7 +361,7 @@ impl Ledger {
         self.sums(hash, false, |state, _| state == State::Settled).min().unwrap_or(0)
     }
 
-    pub fn pending_incoming(&self) -> impl Iterator<Item = &Listed> {
+    pub(crate) fn pending_incoming(&self) -> impl Iterator<Item = &Listed> {
         self.htlcs.iter().filter(|htlc| !htlc.listed.outgoing && htlc.is_pending()).map(|htlc| &htlc.listed)
     }
 

@@ -3,8 +3,8 @@
 //! - [`sizes`]: how large the purses are; [`world`]: the records as the kernel sees them;
 //! - [`probes`]: the hashes that nobody can claim; [`upgrade`]: the records of versions without purses.
 
-pub mod probes;
-pub mod sizes;
+pub(crate) mod probes;
+pub(crate) mod sizes;
 pub mod upgrade;
 mod world;
 
@@ -55,7 +55,7 @@ pub fn grant(books: &dyn Books, hash: &Digest) -> Option<Grant> {
     held(books, hash).map(|held| held.grant)
 }
 
-pub fn open_grants(books: &dyn Books) -> impl Iterator<Item = (Digest, Grant)> {
+pub(crate) fn open_grants(books: &dyn Books) -> impl Iterator<Item = (Digest, Grant)> {
     let records = (0..=u8::MAX).filter_map(|record| books.grants(record));
     records.flat_map(|grants| &grants.0).map(|(hash, held)| (*hash, held.grant))
 }

@@ -9,7 +9,7 @@ use super::pinned::PinnedRules;
 
 const LONGEST_LIFETIME_S: u64 = 7 * 24 * 3600;
 const MOST_APPROVERS: usize = 32;
-pub const MOST_TIERS: usize = 16;
+pub(crate) const MOST_TIERS: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Policy {

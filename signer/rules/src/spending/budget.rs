@@ -10,7 +10,7 @@ use crate::{
 };
 
 /// For how long a transaction can be replaced by one with a higher fee. Bitcoin nodes forget it after two weeks.
-pub const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
+pub(crate) const REPLACEABLE_MS: u64 = 14 * 24 * 3600 * 1000;
 
 /// The amount that the node may spend today without an order.
 pub fn allowance_msat(books: &dyn Books) -> u64 {
@@ -22,7 +22,7 @@ fn own_limit_msat(books: &dyn Books) -> u64 {
     sizes::limit_msat(books, Limit::Allowance)
 }
 
-pub fn allowance_left_msat(books: &dyn Books) -> u64 {
+pub(crate) fn allowance_left_msat(books: &dyn Books) -> u64 {
     own_limit_msat(books).saturating_sub(purses::today(books).used_msat(Limit::Allowance))
 }
 
@@ -34,7 +34,7 @@ pub struct Shortfall {
     left_sat: u64,
 }
 
-pub fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
+pub(crate) fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
     let left_msat = allowance_left_msat(books);
     match msat <= left_msat {
         true => Ok(()),
@@ -43,7 +43,7 @@ pub fn check_allowance(books: &dyn Books, msat: u64) -> Result<(), Shortfall> {
 }
 
 /// Charges the daily allowance for an amount that no order covers. Call [`check_allowance`] first, for a better refusal.
-pub fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
+pub(crate) fn take_allowance(books: &mut dyn Books, msat: u64) -> Result<(), Refusal> {
     purses::spend(books, Limit::Allowance, msat).or_else(|full| sizes::refuse(books, full))
 }
 
@@ -112,7 +112,7 @@ pub fn has_pass(books: &dyn Books, pass: &Pass) -> bool {
 }
 
 /// Uses up a pass, if an operator has given it.
-pub fn use_pass(books: &mut dyn Books, pass: &Pass) -> bool {
+pub(crate) fn use_pass(books: &mut dyn Books, pass: &Pass) -> bool {
     let given = has_pass(books, pass);
     if given {
         books.set_order(pass.purpose, None);

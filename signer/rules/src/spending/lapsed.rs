@@ -82,17 +82,17 @@ fn brought_msat(books: &dyn Books, ChannelState { sightings, ledger, .. }: &Chan
 }
 
 /// The cover that a payment can do without: what has lapsed, and what a penalty is about to bring.
-pub fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
+pub(crate) fn excused_msat(books: &dyn Books, hash: &Digest) -> u64 {
     let of_close = |of: &ChannelState| brought_msat(books, of, hash) - of.ledger.cover_msat(hash, books.chain().height);
     let channels = books.channels_with(hash).into_iter().map(|keys_id| books.channel(&keys_id));
     channels.map(of_close).fold(lapsed_msat(books, hash), u64::saturating_add)
 }
 
 /// The cost of a close includes outgoing HTLCs up to this amount in full.
-pub fn claim_msat(books: &dyn Books) -> u64 {
+pub(crate) fn claim_msat(books: &dyn Books) -> u64 {
     books.bound().claim_sat() * 1000
 }
 
-pub fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {
+pub(crate) fn lapsed_msat(books: &dyn Books, hash: &Digest) -> u64 {
     noted_msat(books, &Tally::lapsed(hash))
 }

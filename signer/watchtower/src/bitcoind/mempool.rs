@@ -48,7 +48,7 @@ impl Bitcoind {
     }
 
     /// The lowest fee rate that the mempool accepts now.
-    pub fn least_feerate(&self) -> Result<FeeRate, Error> {
+    pub(crate) fn least_feerate(&self) -> Result<FeeRate, Error> {
         let mempool = self.call(Method::GetMempoolInfo, json!([]))?;
         feerate(&mempool["mempoolminfee"]).ok_or_else(|| self.unexpected(Method::GetMempoolInfo))
     }
@@ -146,7 +146,7 @@ impl Bitcoind {
     }
 
     /// Sends a transaction with the child that pays for it.
-    pub fn send_both(&self, parent: &Transaction, child: &Transaction) -> Result<Sent, Error> {
+    pub(crate) fn send_both(&self, parent: &Transaction, child: &Transaction) -> Result<Sent, Error> {
         let package = [serialize_hex(parent), serialize_hex(child)];
         let answer = match self.ask(Method::SubmitPackage, json!([package, ANY_RATE]), PATIENCE)? {
             // RPC_MISC_ERROR: versions before 28 take only the package.

@@ -308,7 +308,7 @@ impl Fundings {
     }
 
     /// Keeps these coins out of a funding that has just begun.
-    pub fn leave_out(&self, locked: &CommitLock<'_>, id: u128, without: Vec<OutPoint>) {
+    pub(crate) fn leave_out(&self, locked: &CommitLock<'_>, id: u128, without: Vec<OutPoint>) {
         if let Some(funding) = self.get(id) {
             self.save(locked, Funding { without, ..funding });
         }
@@ -359,7 +359,7 @@ impl Fundings {
         self.read(&format!("{id:032x}"))
     }
 
-    pub fn take_refusal(&self, id: u128) -> Option<Error> {
+    pub(crate) fn take_refusal(&self, id: u128) -> Option<Error> {
         self.refused().take_if(|(funding, _)| *funding == id).map(|(_, refusal)| refusal)
     }
 

@@ -92,7 +92,7 @@ impl Funding {
     }
 
     /// Earlier releases stored a PSBT for each channel. Only its funding output is P2WSH.
-    pub fn of_former(user_id: u128, bytes: &[u8]) -> Option<Self> {
+    pub(crate) fn of_former(user_id: u128, bytes: &[u8]) -> Option<Self> {
         let tx = Psbt::deserialize(bytes).ok()?.unsigned_tx;
         let (vout, output) = (0..=u16::MAX).zip(&tx.output).find(|(_, output)| output.script_pubkey.is_p2wsh())?;
         let (capacity_sat, script) = (output.value.to_sat(), Some(output.script_pubkey.clone()));
@@ -108,7 +108,7 @@ impl Funding {
         FundingId(self.id.to_be_bytes())
     }
 
-    pub fn wallet_psbt(&self) -> Option<Psbt> {
+    pub(crate) fn wallet_psbt(&self) -> Option<Psbt> {
         Psbt::deserialize(&hex::decode(&self.psbt).ok()?).ok()
     }
 
@@ -169,7 +169,7 @@ impl Funding {
         }
     }
 
-    pub fn waits_for_peers(&self) -> bool {
+    pub(crate) fn waits_for_peers(&self) -> bool {
         self.stage == Stage::Unsent && if self.txid.is_some() { !self.is_held() } else { self.outputs().is_none() }
     }
 

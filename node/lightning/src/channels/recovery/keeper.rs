@@ -89,7 +89,7 @@ impl Findings {
         self.ours.is_empty() && self.htlcs.is_empty()
     }
 
-    pub fn into_close(self, tx: &Transaction, height: u32, block: BlockHash) -> Close {
+    pub(crate) fn into_close(self, tx: &Transaction, height: u32, block: BlockHash) -> Close {
         let Self { how, ours, htlcs, .. } = self;
         let outputs = ours.into_iter().map(|(vout, output, owner)| FoundOutput {
             txid: None,

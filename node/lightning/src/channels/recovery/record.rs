@@ -23,7 +23,7 @@ pub const NAMESPACE: &str = "channel-recovery";
 /// channels.
 pub const CONFIRMATIONS: u32 = 6;
 /// After this many blocks, a recovery is final: no reorganisation is deeper.
-pub const FINAL_AFTER: u32 = 2016;
+pub(crate) const FINAL_AFTER: u32 = 2016;
 /// How many blocks are searched again, in case the chain was reorganised since.
 const REORGANISED: u32 = 24;
 /// Release 0.4 cannot start with a record that has more addresses, or a longer one.
@@ -108,7 +108,7 @@ pub enum Takes {
 
 /// An entry of a backup, parsed.
 #[derive(Clone, Debug)]
-pub struct ParsedEntry {
+pub(crate) struct ParsedEntry {
     pub channel: ChannelId,
     pub peer: PublicKey,
     pub funding: OutPoint,
@@ -143,7 +143,7 @@ pub fn unfinished(records: Vec<(String, Vec<u8>)>) -> Result<Vec<v1::ChannelBack
 }
 
 /// Whether the channel has a recovery that may still give the sweeper an output.
-pub fn may_find_more(kv: &BufferedKv, channel: ChannelId) -> bool {
+pub(crate) fn may_find_more(kv: &BufferedKv, channel: ChannelId) -> bool {
     let recovery: Option<Recovery> = stored::read_or_skip(kv, NAMESPACE, &hex::encode(channel.0), stored::json);
     recovery.is_some_and(|recovery| recovery.close.is_none_or(|close| !close.given || !close.htlcs.is_empty()))
 }
@@ -207,7 +207,7 @@ impl Recovery {
         }
     }
 
-    pub fn parsed_entry(&self, channel: ChannelId) -> Result<ParsedEntry, Error> {
+    pub(crate) fn parsed_entry(&self, channel: ChannelId) -> Result<ParsedEntry, Error> {
         ParsedEntry::parse(&self.entry.clone().into_message(hex::encode(channel.0)))
     }
 
@@ -256,7 +256,7 @@ impl Recovery {
     }
 
     /// Records the sweeps that are in a block. Returns whether anything changed.
-    pub fn note_sweeps(&mut self, sweeper: &Sweeper) -> bool {
+    pub(crate) fn note_sweeps(&mut self, sweeper: &Sweeper) -> bool {
         use lightning::util::sweep::OutputSpendStatus::PendingThresholdConfirmations;
         let Some(close) = &mut self.close else { return false };
         let mut news = false;
@@ -280,7 +280,7 @@ impl Recovery {
 
 impl Close {
     /// Whether it is the peer's commitment, with more outputs than two balances and the anchors.
-    pub fn has_foreign_htlcs(&self) -> bool {
+    pub(crate) fn has_foreign_htlcs(&self) -> bool {
         let is_followed = !self.htlcs.is_empty() || self.htlcs_through > 0;
         let Some(tx) = self.transaction().filter(|_| self.how == CloseKind::Commitment && !is_followed) else {
             return false;

@@ -56,7 +56,7 @@ fn fee_room_msat(channel: &ChannelDetails, feerate: u32) -> u64 {
 }
 
 /// Gives our channels without anchors their limit. LDK then sends no rate that would exceed it, so call this before its tick.
-pub fn limit_ours(manager: &impl AChannelManager, channels: &[ChannelDetails]) {
+pub(crate) fn limit_ours(manager: &impl AChannelManager, channels: &[ChannelDetails]) {
     for channel in channels.iter().filter(|channel| is_ours_without_anchors(channel)) {
         if channel.config.is_some_and(|config| config.max_dust_htlc_exposure != OURS_WITHOUT_ANCHORS) {
             set(manager, &channel.counterparty.node_id, channel.channel_id, OURS_WITHOUT_ANCHORS);

@@ -31,7 +31,7 @@ pub fn is_fatal(htlc: &UpdateAddHTLC, keys: &RemoteKeys) -> bool {
 }
 
 /// LDK fails the result back as malformed. The peer's signatures do not cover the onion, so the channel stays open.
-pub fn spoil(htlc: &UpdateAddHTLC) -> UpdateAddHTLC {
+pub(crate) fn spoil(htlc: &UpdateAddHTLC) -> UpdateAddHTLC {
     let mut spoiled = htlc.clone();
     spoiled.onion_routing_packet.hmac[0] ^= 1;
     spoiled

@@ -74,6 +74,6 @@ pub trait GateHooks: Send + Sync {
 }
 
 /// Keeps every default.
-pub struct NoHooks;
+pub(crate) struct NoHooks;
 
 impl GateHooks for NoHooks {}

@@ -33,7 +33,7 @@ pub fn mark(htlc: &UpdateAddHTLC, may_be_forwarded: bool) -> UpdateAddHTLC {
 }
 
 /// Removes the blinded paths through which the peer could release its HTLCs.
-pub fn conceal(event: &mut MessageSendEvent) {
+pub(crate) fn conceal(event: &mut MessageSendEvent) {
     if let MessageSendEvent::SendRevokeAndACK { msg, .. } = event {
         msg.release_htlc_message_paths.clear();
     }

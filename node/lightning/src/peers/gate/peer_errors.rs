@@ -55,7 +55,7 @@ struct LastError {
 
 impl PeerErrors {
     /// Whether the channel's peer keeps sending the error. A single one is usual when LND restarts.
-    pub fn is_repeating(&self, address: &Address, now: Instant) -> bool {
+    pub(crate) fn is_repeating(&self, address: &Address, now: Instant) -> bool {
         self.errors().get(address).is_some_and(|last| last.is_repeat && now - last.at < REPEAT_WINDOW)
     }
 

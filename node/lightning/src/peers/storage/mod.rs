@@ -94,7 +94,7 @@ impl PeerStorage {
     }
 
     /// Waits until peers have returned entries that the database may not have, and returns those.
-    pub async fn next_returned(&self) -> Vec<(PublicKey, Vec<NamedEntry>)> {
+    pub(crate) async fn next_returned(&self) -> Vec<(PublicKey, Vec<NamedEntry>)> {
         self.returned.notified().await;
         self.book().take_unknown()
     }
@@ -105,7 +105,7 @@ impl PeerStorage {
     }
 
     /// Whether a connected peer holds our backup.
-    pub fn is_held_by(&self, peer: &PublicKey) -> bool {
+    pub(crate) fn is_held_by(&self, peer: &PublicKey) -> bool {
         self.book().is_held_by(peer)
     }
 

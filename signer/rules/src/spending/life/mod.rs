@@ -21,7 +21,7 @@
 //! - `former`: the orders that version 0.5 or earlier has recorded.
 
 mod admission;
-pub mod archiving;
+pub(crate) mod archiving;
 pub(crate) mod former;
 mod lightning;
 pub mod onchain;
@@ -283,7 +283,7 @@ pub(crate) fn revoke(books: &mut dyn Books, operator: &str) {
 
 /// Returns how much the unused orders and passes for a push or an offer cover now. Their caps and tiers need no room for
 /// `spare_msat`.
-pub fn ordered_msat(books: &dyn Books, payee: &Purpose, spare_msat: u64) -> u64 {
+pub(crate) fn ordered_msat(books: &dyn Books, payee: &Purpose, spare_msat: u64) -> u64 {
     let unused = listed(books, payee).filter(|life| !life.is_in_use() && !life.is_promised);
     unused.map(|life| life.cover_msat(books, spare_msat)).fold(former::pooled_msat(books, payee), u64::saturating_add)
 }
