@@ -235,11 +235,13 @@ impl Story {
         let scene = &self.scene;
         scene.stop_replicas()?;
         scene.signer().stop()?;
-        let last = if has_guard { "Nothing is left to do" } else { "Channels may still be open" };
         for round in 1.. {
             let said = self.rescue_once(&[])?;
             scene.bitcoind().mine(if said.contains("again after block") { 50 } else { 1 }).await?;
-            if said.contains(last) {
+            if said.contains("Channels may still be open") {
+                // The refusal that named the pass has left the record of an open. The guard must know of nothing else.
+                let only_the_refused = said.starts_with("1 more channels were closed long ago, or never opened");
+                ensure!(only_the_refused == has_guard, "{said}");
                 break;
             }
             ensure!(round < 50, "the rescue does not end: {said}");
