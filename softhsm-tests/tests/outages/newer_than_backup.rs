@@ -18,7 +18,7 @@ use crate::money_on_chain::LONGEST_EXPIRY;
 
 const PAID_SAT: u64 = 50_000;
 const HTLC_SAT: u64 = 100_000;
-/// We pay for the commitment, its anchors and their child, for an HTLC's transaction, and for the sweeps.
+/// We pay for the commitment, its anchors and their child, and for the sweeps.
 const FEES_SAT: i64 = 15_000;
 
 /// What has become of our commitment when the database is restored.
@@ -74,8 +74,13 @@ async fn recovers(stage: Commitment) -> Result<()> {
     if stage != Commitment::Unconfirmed {
         scene.confirm(&[ours.compute_txid()]).await?;
     }
+    let (closed_at, mut fees_sat) = (scene.bitcoind().height().await?, FEES_SAT);
     match stage {
-        Commitment::WithHtlc => mine_until_spent(&scene, &ours, htlc_sat).await?,
+        Commitment::WithHtlc => {
+            mine_until_spent(&scene, &ours, htlc_sat).await?;
+            // The lost node's bid for the HTLC depends on how late it saw the expiry.
+            fees_sat += fees_after(&scene, closed_at).await?;
+        }
         Commitment::Swept => mine_until_spent(&scene, &ours, balance_sat).await?,
         Commitment::Unconfirmed | Commitment::Buried(_) => {}
     }
@@ -95,7 +100,7 @@ async fn recovers(stage: Commitment) -> Result<()> {
     }
     has_recoveries(&scene, 1).await?;
     scene.restart_replicas().await?;
-    scene.mine_until_recovered(16, &before, FEES_SAT).await?;
+    scene.mine_until_recovered(16, &before, fees_sat).await?;
 
     let all = scene.entries().await?;
     let claims = Entries(all.0.iter().filter(|entry| entry.kind() == Kind::Claim).cloned().collect());
@@ -112,6 +117,16 @@ async fn mine_until_spent(scene: &Scene, commitment: &Transaction, amount_sat: u
         Ok(Probe::when(!is_unspent, (), || "it is unspent".into()))
     };
     scene.mine_until("our claim of an output", 16, LONGEST_EXPIRY, is_spent).await
+}
+
+/// What the miners have earned in fees since that block.
+async fn fees_after(scene: &Scene, height: u32) -> Result<i64> {
+    let mut fees_sat = 0;
+    for height in height + 1..=scene.bitcoind().height().await? {
+        let block = scene.bitcoind().rpc("getblockstats", &[height.into(), json!(["totalfee"])]).await?;
+        fees_sat += block["totalfee"].as_i64().context("the block's fees")?;
+    }
+    Ok(fees_sat)
 }
 
 async fn has_recoveries(scene: &Scene, count: usize) -> Result<()> {
