@@ -3,7 +3,7 @@
 use anyhow::Result;
 use bitcoin::{Address, Amount, Network, Script};
 use holdfast_local::Deployment;
-use holdfast_proto::node::v1;
+use holdfast_proto::node::v1::{self, node_client::NodeClient};
 use holdfast_softhsm_tests::{
     Scene,
     rest::{Lines, Rest, number, text},
@@ -37,6 +37,12 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     assert_eq!(cause(&reversed), ["INTERNAL", "key-in-use"]);
     assert!(text(&reversed["message"]).contains(text(&sent["txid"])), "{reversed}");
     let own = shop.ok(SEND, json!({ "address": payee(3), "amount_sat": 5000, "idempotency_key": "own" })).await?;
+    let mut repeat =
+        tonic::Request::new(v1::SendCoinsRequest { address: payee(3), amount_sat: Some(5000), ..Default::default() });
+    repeat.metadata_mut().insert("macaroon", gateway.token("spend", &["--scope", "shop"])?.parse()?);
+    repeat.metadata_mut().insert("idempotency-key", "own".parse()?);
+    let repeated = NodeClient::new(gateway.connect().await?).send_coins(repeat).await?;
+    assert_eq!(repeated.get_ref().txid, text(&own["txid"]));
     for (rest, key) in [(&whole, "batch"), (&shop, "own")] {
         let (_, as_payment) =
             rest.call(&format!("GET /holdfast/v1/payment?idempotency_key={key}"), Value::Null).await?;

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use tonic::{Status, Streaming, server::Grpc};
 
 use super::{
-    Exchange, READ_WITHIN,
+    Exchange, READ_WITHIN, key,
     sending::{CHUNK, with_deadline},
 };
 use crate::{
@@ -49,8 +49,9 @@ pub async fn answer(client: &Exchange, request: Request<Incoming>) -> Response<B
         return with_first_frame(method, grpc.streaming(run, request).await, writing).await;
     }
     let run = tower::service_fn(move |request: tonic::Request<Bytes>| {
-        let answers = admitted.take().map(|admitted| admitted.run(request.into_inner()));
-        ready(answers.map(tonic::Response::new).ok_or_else(begun))
+        let (metadata, _, request) = request.into_parts();
+        let request = key::from_header(method, &metadata.into_headers(), request);
+        ready(request.and_then(|request| Ok(tonic::Response::new(admitted.take().ok_or_else(begun)?.run(request)))))
     });
     // On the wire, a single answer is a stream with one message. This returns as soon as the request is read.
     match timeout(READ_WITHIN, grpc.server_streaming(run, request)).await {

@@ -46,17 +46,6 @@ impl Request {
         }
     }
 
-    /// Sets a text, unless the request has another one there.
-    pub fn set_once(&mut self, name: &str, text: &str) -> Result<(), Status> {
-        let field = self.descriptor.get_field_by_name(name);
-        let given =
-            field.iter().flat_map(|field| [field.name(), field.json_name()]).filter_map(|it| self.fields.remove(it));
-        if given.collect::<Vec<_>>().iter().any(|given| given != text && given != "") {
-            return Err(misuse(name, "differs from the header: send only one"));
-        }
-        self.set(name, text)
-    }
-
     pub fn encode(self) -> Result<Bytes, Status> {
         let options = DeserializeOptions::new().deny_unknown_fields(self.has_strict_body);
         let read = |json: &Value| DynamicMessage::deserialize_with_options(self.descriptor.clone(), json, &options);
@@ -134,16 +123,6 @@ mod tests {
         assert_eq!((read.channel_point.unwrap().output_index, read.force), (3, true));
         let read = request("EstimateFee", "", &[("AddrToAmount[bc1q]", "9")], false).unwrap();
         assert_eq!(lnrpc::EstimateFeeRequest::decode(read).unwrap().addr_to_amount["bc1q"], 9);
-    }
-
-    #[test]
-    fn a_header_never_replaces_another_idempotency_key() {
-        let method = table::all().iter().find(|method| method.descriptor.name() == "PayInvoice").unwrap();
-        let with = |body: &str| {
-            Request::new(method.descriptor.input(), body.as_bytes(), true)?.set_once("idempotency_key", "a")
-        };
-        let bodies = ["", r#"{"idempotency_key": "a"}"#, r#"{"idempotency_key": "b"}"#, r#"{"idempotencyKey": "b"}"#];
-        assert_eq!(bodies.map(|body| with(body).is_ok()), [true, true, false, false]);
     }
 
     #[test]

@@ -5,6 +5,7 @@ mod drain;
 mod graph;
 mod grpc;
 pub mod json;
+mod key;
 mod places;
 mod rest;
 mod sending;

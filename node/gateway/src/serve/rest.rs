@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
-use super::{Exchange, READ_WITHIN, json};
+use super::{Exchange, READ_WITHIN, json, key};
 use crate::{
     gateway::misuse,
     methods::{Api, LARGEST_REQUEST, Method},
@@ -148,21 +148,14 @@ pub fn parse(method: &Method, head: &Parts, parameters: &[(String, String)], bod
     for (name, text) in parameters {
         request.set(name, text)?;
     }
-    if method.api == Api::Holdfast {
-        let header = |name| head.headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
-        let has_key = head.method == "POST" && method.descriptor.input().get_field_by_name("idempotency_key").is_some();
-        if let Some(key) = header("idempotency-key").filter(|_| has_key) {
-            if key.trim().is_empty() {
-                return Err(misuse("idempotency_key", "is empty in the header: give a key, or omit the header"));
-            }
-            request.set_once("idempotency_key", &key)?;
-        }
-        if let Some(cursor) = header("last-event-id").filter(|_| method.descriptor.is_server_streaming()) {
-            request.set("after", &cursor)?;
-            request.set("from_oldest", "false")?;
-        }
+    if method.api == Api::Holdfast
+        && method.descriptor.is_server_streaming()
+        && let Some(cursor) = head.headers.get("last-event-id")
+    {
+        request.set("after", &String::from_utf8_lossy(cursor.as_bytes()))?;
+        request.set("from_oldest", "false")?;
     }
-    request.encode()
+    key::from_header(method, &head.headers, request.encode()?)
 }
 
 /// BTCPay Server fails on any other line, even an empty one.
@@ -308,19 +301,6 @@ mod tests {
             assert_eq!(response.status().as_u16(), status);
             let body: Value = serde_json::from_slice(&response.collect().await.unwrap().to_bytes()).unwrap();
             assert_eq!((&body["code"], &body["reason"]), (&json!(12), &json!("UNKNOWN_CALL")));
-        }
-    }
-
-    #[test]
-    fn an_empty_key_in_the_header_is_refused() {
-        let (method, _) = route("POST", "/holdfast/v1/wallet/transactions").unwrap();
-        let with = |key: &str| {
-            let request = Request::builder().method("POST").header("Idempotency-Key", key).body(()).unwrap();
-            parse(method, &request.into_parts().0, &[], b"")
-        };
-        assert_eq!(v1::SendCoinsRequest::decode(with("a").unwrap()).unwrap().idempotency_key, "a");
-        for key in ["", " "] {
-            assert_eq!(error(Api::Holdfast, &with(key).unwrap_err())["field"], "idempotency_key");
         }
     }
 
