@@ -330,7 +330,7 @@ impl Replica {
             preimages::Preimages { signers: self.signer.clone(), store: self.receipts.clone(), term }.hand_over(),
         );
         tasks.spawn(receipts::Receipts::new(self, term).collect(node.clone()));
-        if prepared.assumes_admins {
+        if self.config.operators.is_none() {
             tasks.spawn(self.clone().grant_only_reading_once_held(node.clone()));
         }
         tasks.spawn(keep_marks(node.clone(), heartbeat));

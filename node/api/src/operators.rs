@@ -65,9 +65,11 @@ impl Roles {
         Self { unlisted: OperatorRole::Admin, roles: BTreeMap::new(), screeners: BTreeSet::new() }
     }
 
-    /// The roles of a node whose database may have lost the table.
-    pub fn all_readers() -> Self {
-        Self { unlisted: OperatorRole::Read, ..Self::all_admins() }
+    /// What remains of these roles if they may be outdated: nobody may do more than read.
+    pub fn at_most_reading(&self) -> Self {
+        let lower = |role: OperatorRole| role.min(OperatorRole::Read);
+        let roles = self.roles.iter().map(|(name, role)| (name.clone(), lower(*role))).collect();
+        Self { unlisted: lower(self.unlisted), roles, screeners: self.screeners.clone() }
     }
 
     pub fn role_of(&self, name: &str) -> OperatorRole {
@@ -145,9 +147,9 @@ impl Operators {
                 Some(has) => {
                     let name = &caller.name;
                     let mut why = format!("{what} needs the role {needed}, and operator {name} has {has}");
-                    if self.with_roles(|roles| *roles == Roles::all_readers()) == Some(true) {
+                    if self.with_roles(|roles| *roles == roles.at_most_reading()) == Some(true) {
                         why += &format!(
-                            ". No operator has a role of their own, perhaps because the database has lost them: add \
+                            ". No operator may do more than read, perhaps because the database has lost data: add \
                              the table `[operators]` with `roles = {{ \"{name}\" = \"admin\" }}` and your other \
                              operators to each replica's configuration, and restart the replicas"
                         );
@@ -258,8 +260,16 @@ mod tests {
     }
 
     #[test]
+    fn outdated_roles_are_lowered_and_never_raised() {
+        let roles = table(r#"roles = { ann = "admin", shop = "invoice", gone = "none" }"#).unwrap().at_most_reading();
+        let [read, none] = [OperatorRole::Read, OperatorRole::None];
+        assert_eq!(["ann", "shop", "gone", "eve"].map(|name| roles.role_of(name)), [read, read, none, none]);
+    }
+
+    #[test]
     fn after_a_loss_of_the_roles_the_refusal_has_a_table_that_ends_it() {
-        let (operators, ann) = (Operators::new(Some(Roles::all_readers())), caller(Role::Operator, "ann.b"));
+        let (operators, ann) =
+            (Operators::new(Some(Roles::all_admins().at_most_reading())), caller(Role::Operator, "ann.b"));
         for (method, needed) in holdfast_proto::roles::CALLS {
             assert_eq!(operators.authorise(&ann, method).is_ok(), *needed <= OperatorRole::Read, "{method}");
         }

@@ -29,8 +29,6 @@ pub(super) struct Prepared {
     pub(super) assembled: Assembled,
     pub(super) store: Arc<PgStore>,
     pub(super) times: CommitTimes,
-    /// Whether every operator is an admin only because neither the configuration nor the database has roles.
-    pub(super) assumes_admins: bool,
 }
 
 impl Replica {
@@ -63,7 +61,7 @@ impl Replica {
                 (keys, opened)
             }
         };
-        let mut assumes_admins = self.load_roles(&warm)?;
+        self.load_roles(&warm)?;
         if let Some(mark) = warm.record(&LightningNode::mark_key()) {
             heartbeat.keep(mark);
         }
@@ -112,15 +110,14 @@ impl Replica {
             peers,
         };
         let assembled = Box::pin(LightningNode::assemble(parts, phases)).await?;
-        if assumes_admins && (was_emptied || assembled.node.restore().behind().is_some()) {
+        if was_emptied || assembled.node.restore().behind().is_some() {
             self.grant_only_reading();
-            assumes_admins = false;
         }
         heartbeat.node.get_or_init(|| assembled.node.clone());
         if let Some(metrics) = self.metrics.get() {
             metrics.register(|registry| assembled.committer.register(registry));
         }
-        Ok(Prepared { assembled, store, times, assumes_admins })
+        Ok(Prepared { assembled, store, times })
     }
 
     async fn open_store(&self, term: u64, node_id: [u8; 33]) -> Result<(Arc<PgStore>, Loaded, Warm), ReplicaError> {

@@ -2,7 +2,8 @@
 //!
 //! A leader with the table stores it. A replica without it follows the stored one while it stands by, and takes it from
 //! the loaded node when it leads. If none is stored, the node has never had roles, and every operator is an admin.
-//! But a database that is empty or held after an earlier leader may have lost the roles, so operators may then only read.
+//! But a database that is empty or held after an earlier leader may have lost the roles, or a later change of them. So
+//! operators may then only read.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -45,15 +46,12 @@ impl Replica {
         Ok(records.into_iter().find(|(name, _)| *name == key.key).map(|(_, record)| record))
     }
 
-    /// Settles the roles of a new leader that has none of its own. Returns whether it has only assumed that everybody is
-    /// an admin.
-    pub(super) fn load_roles(&self, loaded: &Warm) -> Result<bool, StoreError> {
+    /// Settles the roles of a new leader that has none of its own.
+    pub(super) fn load_roles(&self, loaded: &Warm) -> Result<(), StoreError> {
         if self.config.operators.is_some() {
-            return Ok(false);
+            return Ok(());
         }
-        let record = loaded.record(&LightningNode::roles_key());
-        self.adopt_roles(record)?;
-        Ok(record.is_none() && self.operators.roles() == Some(Roles::all_admins()))
+        self.adopt_roles(loaded.record(&LightningNode::roles_key()))
     }
 
     /// Whether a replica without the table takes over a database that no leader has claimed, although the node has had one.
@@ -71,13 +69,17 @@ impl Replica {
         }
     }
 
-    /// Replaces that assumption. The leader stores the result, so a restart does not bring the assumption back.
+    /// Lowers the roles of a replica without the table. The leader stores the result, so a restart does not raise them.
     pub(super) fn grant_only_reading(&self) {
-        tracing::error!(
-            "operators may only read, because the database may have lost their roles: add the table [operators] to the \
-             configuration"
-        );
-        self.operators.adopt(Roles::all_readers());
+        let Some(roles) = self.operators.roles().filter(|_| self.config.operators.is_none()) else { return };
+        let lowered = roles.at_most_reading();
+        if lowered != roles {
+            tracing::error!(
+                "operators may only read, because the database may have lost their roles: add the table [operators] to \
+                 the configuration"
+            );
+            self.operators.adopt(lowered);
+        }
     }
 
     /// Does the same for a hold that begins later, as when a peer proves that the whole node is an old copy. Never ends.

@@ -76,12 +76,24 @@ async fn p8_a_replica_without_roles_grants_only_reading_after_its_database_is_lo
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p8_a_node_without_roles_grants_only_reading_once_it_turns_out_to_be_an_old_copy() -> Result<()> {
+    an_old_copy_grants_only_reading(false).await
+}
+
+/// An admin may have lost that role since the copy was made.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_the_stored_roles_of_an_old_copy_grant_only_reading() -> Result<()> {
+    an_old_copy_grants_only_reading(true).await
+}
+
+async fn an_old_copy_grants_only_reading(has_stored_roles: bool) -> Result<()> {
     let scene = Scene::start(Deployment::builder().replicas(1).durable(false)).await?;
     let (replica, _) = scene.leader().await?;
     replica.kill()?;
     remove_table(replica.configuration(), "operators")?;
-    let database = scene.postgres().client().await?;
-    assert_eq!(database.execute("DELETE FROM holdfast.kv WHERE primary_namespace = 'operators'", &[]).await?, 1);
+    if !has_stored_roles {
+        let database = scene.postgres().client().await?;
+        assert_eq!(database.execute("DELETE FROM holdfast.kv WHERE primary_namespace = 'operators'", &[]).await?, 1);
+    }
     scene.start_replicas().await?;
     scene.ok(&["forward", "disable"]);
 
