@@ -17,11 +17,20 @@ impl Description {
         if self.lacks_bitcoind("signer") && self.signers.iter().any(|host| self.keeps_bitcoind_password(host)) {
             return Some("the watchtower has no login at bitcoind: add [signer.bitcoind] with `url` and `login_file`");
         }
-        let lacks_copies = |host: &String| find(&self.node_settings(host, None), "postgres.copies").is_none();
+        // `init` completes the settings of a local database with one copy, which is no choice of the operator.
+        let stated = |host: &str| {
+            if self.has_local_database() { self.own(host, "node") } else { self.node_settings(host, None) }
+        };
+        let lacks_copies = |host: &String| find(&stated(host), "postgres.copies").is_none();
         if self.network != "bitcoin" || !self.installed_on("node").iter().any(lacks_copies) {
             return None;
         }
         match &self.database {
+            None if self.has_local_database() => Some(
+                "the database would be on one disk, whose loss closes the channels: add [database] with several \
+                 machines. To accept the risk, pass --one-copy, or set `copies = \"one\"` in the replica's \
+                 [machine.\"HOST\".node.postgres]",
+            ),
             None => Some(
                 "a lost commit closes channels, so say where your Postgres keeps a second copy: set `copies` in \
                  [node.postgres] to \"standby\" for a synchronous standby, to \"managed\" for a disk that the provider \

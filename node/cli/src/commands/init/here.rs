@@ -44,6 +44,9 @@ pub struct Here {
     /// Let the signer run before Linux 6.7, where it cannot restrict its own TCP ports
     #[arg(long)]
     allow_old_kernel: bool,
+    /// On bitcoin, accept that the loss of this machine's disk closes the channels
+    #[arg(long)]
+    one_copy: bool,
 }
 
 impl Here {
@@ -99,6 +102,7 @@ impl Here {
             (self.gateway, toml! { gateways = ["localhost"] }),
             (!alertmanagers.is_empty(), toml! { alertmanagers = alertmanagers }),
             (self.allow_old_kernel, toml! { signer.confinement.require = false }),
+            (self.one_copy, toml! { machine.localhost.node.postgres.copies = "one" }),
         ];
         keys.extend(optional.into_iter().filter(|(is_wanted, _)| *is_wanted).flat_map(|(_, more)| more));
         Ok(keys)

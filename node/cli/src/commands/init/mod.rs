@@ -175,7 +175,7 @@ impl Init {
         if self.description.is_none() {
             notes.push(format!("to change a setting, edit {}, and run init again", own.display()));
         }
-        notes.extend(steps::before_money(&description));
+        notes.extend(steps::before_money(&description).filter(|_| description.first_bound_sat.is_some()));
         notes.extend(authority.expiry_note()?);
         if let Some(host) = description.signers.first() {
             notes.extend(
@@ -204,7 +204,8 @@ fn must_state_rights(description: &Description, file: &Path) -> Result<(), Failu
     if lines.is_empty() {
         return Ok(());
     }
-    let why = "this node has no roles yet, and guessed ones could lock out operators, or stop its gateways from paying";
+    let why =
+        "the description names no roles, and guessed ones could lock out operators, or stop its gateways from paying";
     Err(Failure::new(Exit::Config, why).hint(format!(
         "set these keys in {}, and run init again:\n{}",
         file.display(),

@@ -136,6 +136,18 @@ fn only_a_new_node_on_bitcoin_must_choose_its_copies() {
 }
 
 #[test]
+fn a_new_node_on_bitcoin_gets_a_database_on_one_disk_only_by_choice() {
+    let (folder, options) = (tempfile::tempdir().unwrap(), "--network bitcoin --bitcoind-cookie /cookie");
+    assert!(run(&folder, options).unwrap_err().message.contains("pass --one-copy"));
+    assert!(!folder.path().join("out").exists());
+    for options in [&format!("{options} --one-copy"), options] {
+        run(&folder, options).unwrap();
+        let postgres = &settings(&folder, "localhost/node.toml")["postgres"];
+        assert_eq!([&postgres["host"], &postgres["copies"]], ["/run/postgresql", "one"]);
+    }
+}
+
+#[test]
 fn the_steps_name_the_backup_and_on_bitcoin_the_reserve() {
     for (description, is_mainnet) in [(ONE_MACHINE, false), (EXAMPLE, true)] {
         let said = init(&tempfile::tempdir().unwrap(), description).unwrap().text;
