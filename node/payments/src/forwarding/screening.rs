@@ -14,7 +14,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
+    sync::{Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
 };
 
@@ -57,11 +57,14 @@ pub struct Screening {
     /// See [`share`](super::share).
     percent: u8,
     metrics: NodeMetrics,
-    /// Held from the question to the signer until the HTLCs are released.
-    deciding: Mutex<InFlight>,
+    /// A decision holds this for writing, from its question to the signer until it has released the HTLCs. Invoices hold it
+    /// for reading while they are signed, so they wait for a decision, but not for each other.
+    deciding: RwLock<InFlight>,
     due: Notify,
     /// The peers that may have offered an HTLC. `None` until all channels were searched once.
     senders: Mutex<Option<BTreeSet<PublicKey>>>,
+    /// A search of the channels empties `senders` and fills it again. A second search meanwhile would miss HTLCs.
+    searching: Mutex<()>,
     pub onward: Onward,
     pub slots: KnownSlots,
     pub failures: FailureLimit,
@@ -69,8 +72,8 @@ pub struct Screening {
 
 impl Screening {
     pub fn new(percent: u8, metrics: NodeMetrics) -> Self {
-        let (deciding, due, senders, onward, slots, failures) = Default::default();
-        Self { percent, metrics, deciding, due, senders, onward, slots, failures }
+        let (deciding, due, senders, searching, onward, slots, failures) = Default::default();
+        Self { percent, metrics, deciding, due, senders, searching, onward, slots, failures }
     }
 
     /// Runs until dropped. It begins with the HTLCs that the last leader has left.
@@ -96,7 +99,8 @@ impl Screening {
     /// Releases or fails the parked HTLCs, and returns whether none is left. LDK carries that out when it processes
     /// forwards again. Blocks while the signer is unavailable. Do not hold the commit queue's mutex.
     pub fn decide(&self, manager: &impl AChannelManager, queue: &CommitQueue, kv: &BufferedKv) -> bool {
-        let mut in_flight = self.deciding();
+        // Poisoning is harmless, because each use begins by comparing it with the channels.
+        let mut in_flight = self.deciding.write().unwrap_or_else(PoisonError::into_inner);
         let receiving = self.receiving(manager);
         let (mut parked, height) = (parked(manager, &receiving), manager.get_cm().current_best_block().height);
         self.onward.forget_ended(manager, &receiving);
@@ -226,13 +230,16 @@ impl Screening {
         hash: PaymentHash,
         sign: impl FnOnce() -> T,
     ) -> Option<T> {
-        let (_deciding, channels) = (self.deciding(), self.receiving(manager));
+        let _no_decision = self.deciding.read().unwrap_or_else(PoisonError::into_inner);
+        let channels = self.receiving(manager);
         let mut incoming = channels.iter().flat_map(|channel| &channel.pending_inbound_htlcs);
         incoming.all(|htlc| htlc.payment_hash != hash).then(sign)
     }
 
     /// The channels with incoming HTLCs. It takes no time for peers that are idle.
     fn receiving(&self, manager: &impl AChannelManager) -> Vec<ChannelDetails> {
+        // It guards no data of its own.
+        let _searching = self.searching.lock().unwrap_or_else(PoisonError::into_inner);
         let (manager, senders) = (manager.get_cm(), self.senders().replace(BTreeSet::new()));
         let mut channels = match senders {
             Some(senders) => senders.iter().flat_map(|peer| manager.list_channels_with_counterparty(peer)).collect(),
@@ -246,11 +253,6 @@ impl Screening {
     fn senders(&self) -> MutexGuard<'_, Option<BTreeSet<PublicKey>>> {
         // Each change is a single call.
         self.senders.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn deciding(&self) -> MutexGuard<'_, InFlight> {
-        // Each use begins by comparing it with the channels.
-        self.deciding.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
