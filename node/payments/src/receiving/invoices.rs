@@ -140,16 +140,15 @@ impl Receiving {
                 hints,
             })
         };
-        let invoice = place.block(|| match given_hash {
+        let sign_unless_forwarding = || match given_hash {
             Some(hash) => self.forwards.screening.unless_forwarding(&*self.manager, hash, sign).unwrap_or_else(|| {
                 let why = format!("an HTLC with the hash {hash} is in flight: use another hash, or wait until it ends");
                 Err(Error::AlreadyExists(why))
             }),
             None => sign(),
-        });
-        let invoice = invoice.await?;
+        };
         let payment_hash = payment_hash.0;
-        let record = |locked: &CommitLock<'_>| {
+        let record = |locked: &CommitLock<'_>, invoice: Bolt11Invoice| {
             // Somebody who knows the preimage may have paid the hash while the signer worked.
             if watched.is_some_and(|it| it.has_ended() || self.fresh_claims.contains(&PaymentHash(payment_hash))) {
                 return Err(exists(payment_hash));
@@ -168,7 +167,7 @@ impl Receiving {
                 amount_msat,
                 invoice: Some(invoice.to_string()),
                 label,
-                metadata: (!metadata.is_empty()).then_some(metadata),
+                metadata: (!metadata.is_empty()).then(|| metadata.clone()),
                 sealed_preimage: preimage.map(|preimage| self.toggle_seal(&payment_hash, preimage.0)),
                 ..row
             }));
@@ -178,7 +177,11 @@ impl Receiving {
             // Under the mutex, or the commit may have begun, and this would wait for another one.
             Ok(self.calls.committed())
         };
-        place.block(|| self.calls.queue().with_state(record)).await?.await?;
+        let sign_and_record = || {
+            let invoice = sign_unless_forwarding()?;
+            self.calls.queue().with_state(|locked| record(locked, invoice))
+        };
+        place.block(sign_and_record).await?.await?;
         Ok(payment_hash)
     }
 
