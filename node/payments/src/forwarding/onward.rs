@@ -8,7 +8,7 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use bitcoin::secp256k1::{PublicKey, Secp256k1};
+use bitcoin::secp256k1::{PublicKey, SECP256K1};
 use holdfast_encoding::EncodedManager;
 use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
@@ -117,8 +117,7 @@ impl Onward {
     /// The short channel id and the amount in the onion. `None` if an earlier leader was about to forward it.
     pub(super) fn next_hop(&self, htlc: (ChannelId, u64), height: u32) -> Option<(u64, u64)> {
         let (message, keys) = self.lock().arrived.get(&htlc.0)?.get(&htlc.1).cloned()?;
-        let peeled =
-            peel_payment_onion(&message, keys, &TracingLogger, &Secp256k1::verification_only(), height, false).ok()?;
+        let peeled = peel_payment_onion(&message, keys, &TracingLogger, SECP256K1, height, false).ok()?;
         match peeled.routing {
             PendingHTLCRouting::Forward { short_channel_id, .. } => Some((short_channel_id, peeled.outgoing_amt_msat)),
             _ => None,

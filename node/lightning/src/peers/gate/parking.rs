@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bitcoin::secp256k1::Secp256k1;
+use bitcoin::secp256k1::SECP256K1;
 use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::{
@@ -23,7 +23,7 @@ pub fn ends_here(htlc: &UpdateAddHTLC, keys: &RemoteKeys, linger: Duration) -> b
     htlc.blinding_point.is_none()
         && htlc.onion_routing_packet.public_key.is_ok_and(|point| keys.has_ecdh(&point, PATIENCE + linger))
         // The height only serves to refuse, which LDK does again later.
-        && peel_payment_onion(htlc, keys, &TracingLogger, &Secp256k1::verification_only(), 0, true)
+        && peel_payment_onion(htlc, keys, &TracingLogger, SECP256K1, 0, true)
             .is_ok_and(|peeled| matches!(peeled.routing, Receive { .. } | ReceiveKeysend { .. }))
 }
 
