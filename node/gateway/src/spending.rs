@@ -28,11 +28,21 @@ use crate::{
 
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.
 impl Call {
-    pub async fn authorise_invoice(&self, request: &mut v1::PayInvoiceRequest) -> Result<u64, Status> {
+    /// If you have parsed `request.invoice` already, pass its bill, so that its signature is not verified again.
+    pub async fn authorise_invoice(
+        &self,
+        request: &mut v1::PayInvoiceRequest,
+        parsed: Option<Bill>,
+    ) -> Result<u64, Status> {
         let text = request.details.as_ref().map_or(&request.invoice, |details| &details.payment_hash).clone();
-        let bill = match request.details {
-            Some(_) => Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?,
-            None => text.parse().and_then(|payee| Bill::of_invoice(&payee)).map_err(|why| misuse("invoice", why))?,
+        let bill = match (&request.details, parsed) {
+            (Some(_), _) => {
+                Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?
+            }
+            (None, Some(bill)) => bill,
+            (None, None) => {
+                text.parse().and_then(|payee| Bill::of_invoice(&payee)).map_err(|why| misuse("invoice", why))?
+            }
         };
         // The node would refuse it too, but only after the order exists.
         if bill.amount_msat.zip(request.amount_msat).is_some_and(|(asked, given)| signed(asked) != given) {

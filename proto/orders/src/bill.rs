@@ -8,6 +8,7 @@ use holdfast_proto::{
     node::default_max_fee_msat,
     signer::v1::{OfferPayment, Payment, order::What},
 };
+use lightning_invoice::Bolt11Invoice;
 
 use crate::payee::{self, bolt12_bytes};
 
@@ -42,9 +43,16 @@ impl Bill {
 
     /// Reads a payee's BOLT 11 invoice, or says what is wrong with it.
     pub fn of_invoice(given: &payee::Payee) -> Result<Self, String> {
+        Self::with_invoice(given).map(|(bill, _)| bill)
+    }
+
+    /// Like [`of_invoice`](Self::of_invoice), but also returns the result of [`bolt11`](payee::Payee::bolt11). If you
+    /// need both, this verifies the invoice's signature only once.
+    pub fn with_invoice(given: &payee::Payee) -> Result<(Self, Bolt11Invoice), String> {
         let (invoice, _) = given.bolt11()?;
         let payee = Payee::PaymentHash(invoice.payment_hash().to_byte_array().to_vec());
-        Ok(Self { payee, amount_msat: invoice.amount_milli_satoshis().or(given.amount_msat) })
+        let amount_msat = invoice.amount_milli_satoshis().or(given.amount_msat);
+        Ok((Self { payee, amount_msat }, invoice))
     }
 
     /// An order to pay it. Pass the same amount and highest fee as in your request to the node. `None` if neither you

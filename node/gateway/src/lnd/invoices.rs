@@ -7,7 +7,7 @@ use bitcoin::{
     hashes::{Hash, sha256},
 };
 use holdfast_client::{
-    orders::payee::Payee,
+    orders::{Bill, payee::Payee},
     v1::{self, PaymentDirection::Inbound, PaymentStatus},
 };
 use holdfast_proto::node::{count, signed};
@@ -261,7 +261,7 @@ pub async fn subscribe_single(
 
 /// Clients check a customer's invoice with this call, so it refuses one of another network.
 pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayReq, Status> {
-    let invoice = parse(&request.pay_req)?;
+    let (_, invoice) = parse(&request.pay_req)?;
     let (currency, name) = match call.network().await? {
         Network::Bitcoin => (Currency::Bitcoin, "mainnet"),
         Network::Testnet => (Currency::BitcoinTestnet, "testnet3"),
@@ -275,9 +275,9 @@ pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::P
     Ok(pay_req(&invoice))
 }
 
-pub fn parse(text: &str) -> Result<Bolt11Invoice, Status> {
-    let invoice = text.parse().and_then(|payee: Payee| Ok(payee.bolt11()?.0));
-    invoice.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
+pub fn parse(text: &str) -> Result<(Bill, Bolt11Invoice), Status> {
+    let parsed = text.parse().and_then(|payee: Payee| Bill::with_invoice(&payee));
+    parsed.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
 }
 
 /// The secret of an invoice that the node has made or accepted. Does not verify its signature again.

@@ -6,7 +6,10 @@ use std::{
 };
 
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_client::v1::{self, PaymentStatus};
+use holdfast_client::{
+    orders::Bill,
+    v1::{self, PaymentStatus},
+};
 use holdfast_proto::node::{count, duration, signed};
 use lightning_invoice::Bolt11Invoice;
 use tokio::time::{sleep, timeout};
@@ -39,6 +42,8 @@ const LEAST_CAP_MSAT: i64 = 50_000;
 /// A payment in the node's terms.
 struct Order {
     request: Request,
+    /// The bill of the request's BOLT 11 invoice, until the request is authorised.
+    bill: Option<Bill>,
     hash: String,
     payee: String,
     has_expired: bool,
@@ -52,12 +57,12 @@ enum Request {
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
     let is_rebalance = request.allow_self_payment && !request.last_hop_pubkey.is_empty();
-    let invoice = invoices::parse(&request.payment_request);
-    let hash = match &invoice {
-        Ok(invoice) => Some(invoice.payment_hash().to_string()),
+    let parsed = invoices::parse(&request.payment_request);
+    let hash = match &parsed {
+        Ok((_, invoice)) => Some(invoice.payment_hash().to_string()),
         Err(_) => convert::hash("payment_hash", &request.payment_hash).ok(),
     };
-    let mut order = match (Order::of(&call, request, invoice).await, hash) {
+    let mut order = match (Order::of(&call, request, parsed).await, hash) {
         // The request may have been valid when the client first sent it.
         (Err(status), Some(hash)) if is_certain(&status) => {
             return Err(duplicate(&call, &hash, outcome(&call, hash.clone()).await).await.unwrap_or(status));
@@ -65,7 +70,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
         (order, _) => order?,
     };
     let msat = match &mut order.request {
-        Request::Invoice(request) => call.authorise_invoice(request).await,
+        Request::Invoice(request) => call.authorise_invoice(request, order.bill.take()).await,
         Request::Keysend(request) => call.authorise_keysend(request).await,
     }?;
     let mut outcome = order.place(&call, msat, if tells_progress { FIRST_WAIT } else { WAIT }).await;
@@ -121,7 +126,7 @@ impl Order {
     async fn of(
         call: &Call,
         request: routerrpc::SendPaymentRequest,
-        invoice: Result<Bolt11Invoice, Status>,
+        parsed: Result<(Bill, Bolt11Invoice), Status>,
     ) -> Result<Self, Status> {
         let routerrpc::SendPaymentRequest {
             payment_request,
@@ -205,7 +210,8 @@ impl Order {
                 ("a keysend record beside a payment_request", preimage.is_some()),
             ])?;
             let request = v1::PayInvoiceRequest { invoice: payment_request, ..common };
-            Self::of_invoice(call, request, &invoice?, fee_limit_msat)?
+            let (bill, invoice) = parsed?;
+            Self::of_invoice(call, request, bill, &invoice, fee_limit_msat)?
         };
         let (Request::Invoice(v1::PayInvoiceRequest { route, .. })
         | Request::Keysend(v1::SendKeysendRequest { route, .. })) = &mut order.request;
@@ -219,6 +225,7 @@ impl Order {
     fn of_invoice(
         call: &Call,
         mut request: v1::PayInvoiceRequest,
+        bill: Bill,
         invoice: &Bolt11Invoice,
         fee_limit_msat: i64,
     ) -> Result<Self, Status> {
@@ -232,7 +239,7 @@ impl Order {
         };
         request.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
         let (hash, payee) = (invoice.payment_hash().to_string(), invoice.get_payee_pub_key().to_string());
-        Ok(Self { request: Request::Invoice(request), hash, payee, has_expired })
+        Ok(Self { request: Request::Invoice(request), bill: Some(bill), hash, payee, has_expired })
     }
 
     fn without_invoice(
@@ -244,6 +251,7 @@ impl Order {
         let Some(preimage) = preimage else {
             return Ok(Self {
                 request: Request::Invoice(v1::PayInvoiceRequest { details: Some(details), ..common }),
+                bill: None,
                 hash,
                 payee,
                 has_expired: false,
@@ -264,7 +272,7 @@ impl Order {
             final_cltv_delta: details.final_cltv_delta,
             ..Default::default()
         };
-        Ok(Self { request: Request::Keysend(request), hash, payee, has_expired: false })
+        Ok(Self { request: Request::Keysend(request), bill: None, hash, payee, has_expired: false })
     }
 
     async fn earlier(&self, call: &Call) -> Option<Status> {

@@ -61,7 +61,8 @@ fn modern(request: lnrpc::SendRequest) -> Result<routerrpc::SendPaymentRequest, 
         true => hex::decode(text).map_err(|_| Status::invalid_argument(format!("{field} must be hex"))),
         false => Ok(given),
     };
-    let invoiced_msat = invoices::parse(&payment_request).ok().and_then(|it| it.amount_milli_satoshis()).map(signed);
+    let invoiced_msat =
+        invoices::parse(&payment_request).ok().and_then(|(_, it)| it.amount_milli_satoshis()).map(signed);
     let given_msat = convert::msat(amt, amt_msat)?;
     let amount_msat = invoiced_msat.or(given_msat).unwrap_or(0);
     let fee_limit_msat = match fee_limit.and_then(|it| it.limit) {

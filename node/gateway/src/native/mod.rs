@@ -161,7 +161,7 @@ async fn handover(call: Call, request: v1::HandoverRequest) -> Result<v1::Handov
 
 async fn pay_invoice(call: Call, mut request: v1::PayInvoiceRequest) -> Result<v1::Payment, Status> {
     let has_key = !request.idempotency_key.is_empty();
-    let msat = call.authorise_invoice(&mut request).await?;
+    let msat = call.authorise_invoice(&mut request, None).await?;
     pay_hash(&call, Spend::PayInvoice(request), msat, has_key).await
 }
 
