@@ -2,7 +2,7 @@
 
 use lightning::util::ser::Writeable;
 
-/// `about` is the length that the encoding had last time.
+/// `about` is the expected length, such as the one that the encoding had last time.
 pub fn encode(object: &impl Writeable, about: usize) -> Vec<u8> {
     encode_over(object, Vec::with_capacity(about + about / 8))
 }

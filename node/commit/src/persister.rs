@@ -22,7 +22,7 @@ use lightning::{
     },
     ln::types::ChannelId,
     sign::ecdsa::EcdsaChannelSigner,
-    util::{persist::MonitorName, ser::Writeable},
+    util::persist::MonitorName,
 };
 
 use super::{
@@ -94,6 +94,9 @@ impl BufferedPersister {
     /// the channel lives. One more update is kept for each multiple of this size, so that the cost of a payment does not
     /// grow with the channel. Reading this many bytes takes about as long as applying one update.
     const BYTES_PER_UPDATE: usize = 4096;
+
+    /// An update with a few HTLCs and their routes fits into this many bytes.
+    const USUAL_UPDATE_BYTES: usize = 4096;
 
     /// Checkpoints replace a quiet monitor's full writes for this many turns. An earlier release replays all their blocks.
     const CHECKPOINT_TURNS: u32 = 20;
@@ -272,7 +275,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         };
         // A splice moves the funding output.
         self.note_funding(monitor);
-        let bytes = update.encode();
+        let bytes = encode(update, Self::USUAL_UPDATE_BYTES);
         let asks = asks(monitor, update, &bytes);
         if let Some(signer) = self.queue.signer() {
             // LDK may force-close the channel before the next commit.
@@ -330,7 +333,7 @@ mod tests {
     use bitcoin::BlockHash;
     use lightning::{
         sign::{InMemorySigner, KeysManager},
-        util::ser::ReadableArgs,
+        util::ser::{ReadableArgs, Writeable},
     };
 
     use super::*;
