@@ -92,12 +92,7 @@ impl CommitmentFields {
             to_countersignatory_sat: parse::amount(&at("to_countersignatory_sat"), wire.to_countersignatory_sat)?
                 .to_sat(),
             feerate_sat_per_kw: feerate(&at("feerate_sat_per_kw"), wire.feerate_sat_per_kw)?,
-            htlcs: wire
-                .htlcs
-                .iter()
-                .enumerate()
-                .map(|(i, htlc)| htlc_to_ldk(&at(&format!("htlcs[{i}]")), htlc))
-                .collect::<Result<_, _>>()?,
+            htlcs: htlcs_to_ldk(&at("htlcs"), &wire.htlcs)?,
         })
     }
 
@@ -171,13 +166,21 @@ impl CommitmentFields {
 }
 
 pub fn htlc_to_ldk(field: &str, wire: &v1::Htlc) -> Result<HTLCOutputInCommitment, Error> {
-    let amount = format!("{field}.amount_msat");
-    parse::amount(&amount, wire.amount_msat.div_ceil(1000))?;
+    parse_htlc(wire).map_err(|error| parse::within(field, error))
+}
+
+pub fn htlcs_to_ldk(field: &str, wire: &[v1::Htlc]) -> Result<Vec<HTLCOutputInCommitment>, Error> {
+    parse::each(field, wire, parse_htlc)
+}
+
+/// Each error names a path within the HTLC.
+fn parse_htlc(wire: &v1::Htlc) -> Result<HTLCOutputInCommitment, Error> {
+    parse::amount(".amount_msat", wire.amount_msat.div_ceil(1000))?;
     Ok(HTLCOutputInCommitment {
         offered: wire.offered,
         amount_msat: wire.amount_msat,
-        cltv_expiry: parse::block_height(&format!("{field}.cltv_expiry"), wire.cltv_expiry)?,
-        payment_hash: parse::payment_hash(&format!("{field}.payment_hash"), &wire.payment_hash)?,
+        cltv_expiry: parse::block_height(".cltv_expiry", wire.cltv_expiry)?,
+        payment_hash: parse::payment_hash(".payment_hash", &wire.payment_hash)?,
         transaction_output_index: None,
     })
 }

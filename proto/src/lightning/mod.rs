@@ -18,7 +18,7 @@ pub use channel::{
     parameters_to_ldk, parameters_to_wire, public_keys_to_ldk, public_keys_to_wire,
 };
 pub use commitment::{
-    CommitmentFields, CommitmentNumber, MAX_FEERATE_SAT_PER_KW, MAX_HTLCS, htlc_to_ldk, htlc_to_wire,
+    CommitmentFields, CommitmentNumber, MAX_FEERATE_SAT_PER_KW, MAX_HTLCS, htlc_to_ldk, htlc_to_wire, htlcs_to_ldk,
 };
 pub use creators::{attach_creators, attached_creators};
 pub use onchain::{SpendableOutput, closing_to_ldk, spendable_to_wire, tx_out_to_wire};

@@ -61,7 +61,7 @@ pub fn signature(field: &str, bytes: &[u8]) -> Result<Signature, Error> {
 }
 
 pub fn signatures(field: &str, list: &[Vec<u8>]) -> Result<Vec<Signature>, Error> {
-    list.iter().enumerate().map(|(i, bytes)| signature(&format!("{field}[{i}]"), bytes)).collect()
+    each(field, list, |bytes| signature("", bytes))
 }
 
 pub fn payment_hash(field: &str, bytes: &[u8]) -> Result<PaymentHash, Error> {
@@ -69,7 +69,7 @@ pub fn payment_hash(field: &str, bytes: &[u8]) -> Result<PaymentHash, Error> {
 }
 
 pub fn preimages(field: &str, list: &[Vec<u8>]) -> Result<Vec<PaymentPreimage>, Error> {
-    list.iter().enumerate().map(|(i, bytes)| array(&format!("{field}[{i}]"), bytes).map(PaymentPreimage)).collect()
+    each(field, list, |bytes| array("", bytes).map(PaymentPreimage))
 }
 
 pub fn txid(field: &str, bytes: &[u8]) -> Result<Txid, Error> {
@@ -152,4 +152,21 @@ pub fn transaction_input(
         return Err(Error::misuse(index_field, format!("the transaction has {} inputs", transaction.input.len())));
     }
     Ok((transaction, input))
+}
+
+/// Parses each item of a list. The errors of `parse` name a path within the item, so that only a failure has to build the
+/// whole path.
+pub(super) fn each<W, T>(field: &str, list: &[W], parse: impl Fn(&W) -> Result<T, Error>) -> Result<Vec<T>, Error> {
+    list.iter()
+        .enumerate()
+        .map(|(i, item)| parse(item).map_err(|error| within(&format!("{field}[{i}]"), error)))
+        .collect()
+}
+
+/// Puts `path` in front of the field that an error names.
+pub(super) fn within(path: &str, error: Error) -> Error {
+    match error {
+        Error::Misuse { field, why } => Error::misuse(format!("{path}{field}"), why),
+        other => other,
+    }
 }

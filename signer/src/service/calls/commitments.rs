@@ -6,7 +6,7 @@ use std::iter;
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_proto::{
     error::Error,
-    lightning::{CommitmentFields, MAX_HTLCS, htlc_to_ldk, parse},
+    lightning::{CommitmentFields, MAX_HTLCS, htlcs_to_ldk, parse},
     signer::v1,
 };
 use lightning::{
@@ -237,7 +237,7 @@ fn htlcs(field: &str, wire: &[v1::Htlc]) -> Result<Vec<HTLCOutputInCommitment>, 
     if wire.len() > MAX_HTLCS {
         return Err(Error::misuse(field, format!("has more than {MAX_HTLCS} entries")));
     }
-    wire.iter().enumerate().map(|(i, htlc)| htlc_to_ldk(&format!("{field}[{i}]"), htlc)).collect()
+    htlcs_to_ldk(field, wire)
 }
 
 /// Our commitments must have our own points.
