@@ -1,6 +1,6 @@
 //! The per-commitment secrets that the counterparty revealed, stored as BOLT 3 describes.
 
-use std::fmt;
+use std::{fmt, sync::LazyLock};
 
 use lightning::{
     ln::chan_utils::CounterpartyCommitmentSecrets,
@@ -11,6 +11,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error};
 /// A slot of LDK's encoding: secret and index.
 const SLOT: usize = 32 + 8;
 const SLOTS: usize = 49;
+
+/// LDK's encoding while all slots are unused.
+static UNUSED: LazyLock<Vec<u8>> = LazyLock::new(|| CounterpartyCommitmentSecrets::new().encode());
 
 /// Secrets that belong to one chain. Commitment numbers count up here.
 #[derive(Clone, PartialEq, Eq)]
@@ -48,10 +51,9 @@ impl fmt::Debug for RevealedSecrets {
 impl Serialize for RevealedSecrets {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let encoded = self.0.encode();
-        let unused = RevealedSecrets::default().0.encode();
         let used = (0..SLOTS).rev().find(|slot| {
             let range = slot * SLOT..(slot + 1) * SLOT;
-            encoded[range.clone()] != unused[range]
+            encoded[range.clone()] != UNUSED[range]
         });
         serializer.serialize_bytes(&encoded[..used.map_or(0, |slot| (slot + 1) * SLOT)])
     }
@@ -60,7 +62,7 @@ impl Serialize for RevealedSecrets {
 impl<'de> Deserialize<'de> for RevealedSecrets {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let used = <&[u8]>::deserialize(deserializer)?;
-        let mut encoded = RevealedSecrets::default().0.encode();
+        let mut encoded = UNUSED.to_vec();
         if used.len() > SLOTS * SLOT || used.len() % SLOT != 0 {
             return Err(D::Error::invalid_length(used.len(), &"whole slots"));
         }
