@@ -10,6 +10,7 @@ use protox::{
 fn main() -> Result<(), Box<dyn Error>> {
     const NODE: &str = "holdfast/node/v1/node.proto";
     const FILES: [&str; 3] = ["holdfast/signer/v1/signer.proto", "holdfast/signer/v1/error.proto", NODE];
+    const CODEC: &str = "crate::buffers::SmallBuffers";
     // These messages contain secrets. src/redact.rs implements `Debug` for them.
     const SECRET: &[&str] = &[
         "holdfast.signer.v1.GetReplicaSecretsResponse",
@@ -74,10 +75,11 @@ fn main() -> Result<(), Box<dyn Error>> {
     config.enum_attribute(".holdfast.node.v1.SubmitRequest.call", "#[allow(clippy::large_enum_variant)]");
     tonic_prost_build::configure()
         .skip_debug(SECRET.iter().copied())
+        .codec_path(CODEC)
         .compile_fds_with_config(descriptors.clone(), config)?;
     tonic_prost_build::configure()
         .skip_debug(["holdfast.front.v1.Session", "holdfast.front.v1.Messages"])
-        .codec_path("crate::front::SmallBuffers")
+        .codec_path(CODEC)
         .compile_fds(protox::compile(["holdfast/front/v1/front.proto"], ["proto"])?)?;
     // For gRPC reflection. The gateway makes its OpenAPI document from the comments.
     descriptors.file.retain(|file| file.package() != "holdfast.signer.v1");

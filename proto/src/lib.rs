@@ -39,6 +39,7 @@ include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 
 pub mod absence;
 pub mod amounts;
+pub mod buffers;
 pub mod closing;
 pub mod doubt;
 pub mod encoded;

@@ -2,10 +2,10 @@
 
 use std::{marker::PhantomData, sync::Arc, time::Duration};
 
-use holdfast_proto::{Message, signer::v1::signer_server::SERVICE_NAME};
+use holdfast_proto::{Message, buffers::small, signer::v1::signer_server::SERVICE_NAME};
 use tonic::{
     Status,
-    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
     codegen::http::uri::PathAndQuery,
 };
 
@@ -78,7 +78,12 @@ impl<Q: Message, A> Encoder for Shared<Q, A> {
     type Error = Status;
 
     fn encode(&mut self, request: Arc<Q>, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        buffer.reserve(request.encoded_len());
         request.encode(buffer).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small()
     }
 }
 
@@ -88,6 +93,10 @@ impl<Q, A: Message + Default> Decoder for Shared<Q, A> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<A>, Status> {
         A::decode(buffer).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        small()
     }
 }
 
