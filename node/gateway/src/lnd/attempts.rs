@@ -4,15 +4,15 @@ use holdfast_client::v1::{self, FailureReason, PaymentStatus};
 use lightning_invoice::Bolt11Invoice;
 
 use super::{
+    bolt11,
     convert::{bytes, chan_id, nanoseconds, unsigned},
-    invoices::payment_addr,
     proto::lnrpc::{self, failure::FailureCode, htlc_attempt::HtlcStatus},
 };
 
 /// The node records a route only when its HTLC has gone, which is after the payment has succeeded. Until then, one
 /// attempt with a single hop has the sums: clients compute the fee from the attempts, and fail without any.
 pub fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAttempt> {
-    let mpp_record = payment_addr(&payment.invoice)
+    let mpp_record = bolt11::payment_addr(&payment.invoice)
         .map(|payment_addr| lnrpc::MppRecord { payment_addr, total_amt_msat: payment.amount_msat.unwrap_or(0) });
     let is_over = payment.status() == PaymentStatus::Succeeded;
     let mut parts: Vec<_> = payment.parts.iter().filter(|part| part.succeeded && is_over).cloned().collect();

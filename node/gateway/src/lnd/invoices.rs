@@ -12,11 +12,12 @@ use holdfast_client::{
 };
 use holdfast_proto::node::{count, signed};
 use lightning::chain::channelmonitor::HTLC_FAIL_BACK_BUFFER;
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency, SignedRawBolt11Invoice};
+use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
 use super::{
+    bolt11,
     convert::{self, bytes, seconds, unsigned},
     errors::refuse,
     imported,
@@ -125,7 +126,7 @@ async fn create(
     Ok(lnrpc::AddInvoiceResponse {
         r_hash: bytes(&invoice.payment_hash),
         add_index: unsigned(invoice.sequence),
-        payment_addr: payment_addr(&invoice.invoice).unwrap_or_default(),
+        payment_addr: bolt11::payment_addr(&invoice.invoice).unwrap_or_default(),
         payment_request: invoice.invoice,
     })
 }
@@ -278,11 +279,6 @@ pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::P
 pub fn parse(text: &str) -> Result<(Bill, Bolt11Invoice), Status> {
     let parsed = text.parse().and_then(|payee: Payee| Bill::with_invoice(&payee));
     parsed.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
-}
-
-/// The secret of an invoice that the node has made or accepted. Does not verify its signature again.
-pub fn payment_addr(invoice: &str) -> Option<Vec<u8>> {
-    Some(invoice.parse::<SignedRawBolt11Invoice>().ok()?.payment_secret()?.0.to_vec())
 }
 
 fn pay_req(invoice: &Bolt11Invoice) -> lnrpc::PayReq {

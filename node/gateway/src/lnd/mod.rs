@@ -6,6 +6,7 @@
 mod acceptor;
 mod attempts;
 mod backups;
+mod bolt11;
 mod channels;
 mod convert;
 mod errors;
