@@ -3,7 +3,15 @@
 //! Nothing here verifies a signature. That would be most of the work for each row of a list, and would prove nothing,
 //! because a replica could sign with a key of its own. [`receiving`](crate::receiving) checks that an invoice is ours.
 
+use std::ops::Deref;
+
 use bitcoin::bech32::{Fe32, Fe32IterExt};
+use holdfast_proto::node::signed;
+use lightning_invoice::{
+    DEFAULT_EXPIRY_TIME, DEFAULT_MIN_FINAL_CLTV_EXPIRY_DELTA, PrivateRoute, RouteHintHop, SignedRawBolt11Invoice,
+};
+
+use super::{convert, proto::lnrpc};
 
 // These lengths are in characters.
 const TIMESTAMP: usize = 7;
@@ -28,6 +36,38 @@ pub fn payment_addr(invoice: &str) -> Option<Vec<u8>> {
         fields = rest;
     }
     None
+}
+
+/// Returns all that `DecodePayReq` shows, except for the payee and the on-chain address.
+pub fn terms(invoice: &SignedRawBolt11Invoice) -> lnrpc::PayReq {
+    let invoice = invoice.raw_invoice();
+    let hop = |hop: &RouteHintHop| lnrpc::HopHint {
+        node_id: hop.src_node_id.to_string(),
+        chan_id: hop.short_channel_id,
+        fee_base_msat: hop.fees.base_msat,
+        fee_proportional_millionths: hop.fees.proportional_millionths,
+        cltv_expiry_delta: hop.cltv_expiry_delta.into(),
+    };
+    let hint = |route: &PrivateRoute| lnrpc::RouteHint { hop_hints: route.deref().0.iter().map(hop).collect() };
+    let flags = invoice.features().map_or(&[][..], |features| features.le_flags());
+    let bits = flags.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
+    let num_msat = signed(invoice.amount_pico_btc().unwrap_or(0) / 10);
+    let final_delta =
+        invoice.min_final_cltv_expiry_delta().map_or(DEFAULT_MIN_FINAL_CLTV_EXPIRY_DELTA, |delta| delta.0);
+    lnrpc::PayReq {
+        payment_hash: invoice.payment_hash().map(|hash| hash.0.to_string()).unwrap_or_default(),
+        num_satoshis: num_msat / 1000,
+        num_msat,
+        timestamp: signed(invoice.data.timestamp.as_unix_timestamp()),
+        expiry: signed(invoice.expiry_time().map_or(DEFAULT_EXPIRY_TIME, |expiry| expiry.as_seconds())),
+        description: invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default(),
+        description_hash: invoice.description_hash().map(|hash| hash.0.to_string()).unwrap_or_default(),
+        cltv_expiry: signed(final_delta),
+        route_hints: invoice.private_routes().into_iter().map(hint).collect(),
+        payment_addr: invoice.payment_secret().map(|secret| secret.0.to_vec()).unwrap_or_default(),
+        features: convert::features((0..).zip(bits).filter_map(|(bit, is_set)| is_set.then_some(bit))),
+        ..Default::default()
+    }
 }
 
 #[cfg(test)]
@@ -65,6 +105,20 @@ mod tests {
         }
         for other in ["", "ln1", "é1é", &PLAIN[2..]] {
             assert_eq!(payment_addr(other), None);
+        }
+    }
+
+    #[test]
+    fn the_terms_are_those_of_the_verified_invoice_with_its_defaults() {
+        for text in [PLAIN, HINTED] {
+            let verified: Bolt11Invoice = text.parse().unwrap();
+            let shown = terms(&text.parse().unwrap());
+            assert_eq!(shown.payment_hash, verified.payment_hash().to_string());
+            assert_eq!(Some(shown.num_msat), verified.amount_milli_satoshis().map(signed));
+            assert_eq!(shown.timestamp, signed(verified.duration_since_epoch().as_secs()));
+            assert_eq!(shown.expiry, signed(verified.expiry_time().as_secs()));
+            assert_eq!(shown.cltv_expiry, signed(verified.min_final_cltv_expiry_delta()));
+            assert_eq!(shown.route_hints.len(), verified.route_hints().len());
         }
     }
 }

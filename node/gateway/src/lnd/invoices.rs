@@ -10,9 +10,9 @@ use holdfast_client::{
     orders::{Bill, payee::Payee},
     v1::{self, PaymentDirection::Inbound, PaymentStatus},
 };
-use holdfast_proto::node::{count, signed};
+use holdfast_proto::node::count;
 use lightning::chain::channelmonitor::HTLC_FAIL_BACK_BUFFER;
-use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef, Currency};
+use lightning_invoice::{Bolt11Invoice, Currency};
 use tokio::time::timeout;
 use tonic::{Code, Status};
 
@@ -273,45 +273,16 @@ pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::P
     if invoice.currency() != currency {
         return Err(Status::invalid_argument(format!("invoice not for current active network '{name}'")));
     }
-    Ok(pay_req(&invoice))
+    Ok(lnrpc::PayReq {
+        destination: invoice.get_payee_pub_key().to_string(),
+        fallback_addr: invoice.fallback_addresses().first().map(ToString::to_string).unwrap_or_default(),
+        ..bolt11::terms(&invoice.into_signed_raw())
+    })
 }
 
 pub fn parse(text: &str) -> Result<(Bill, Bolt11Invoice), Status> {
     let parsed = text.parse().and_then(|payee: Payee| Bill::with_invoice(&payee));
     parsed.map_err(|why| Status::invalid_argument(format!("the payment request {why}")))
-}
-
-fn pay_req(invoice: &Bolt11Invoice) -> lnrpc::PayReq {
-    let hop = |hop: lightning_invoice::RouteHintHop| lnrpc::HopHint {
-        node_id: hop.src_node_id.to_string(),
-        chan_id: hop.short_channel_id,
-        fee_base_msat: hop.fees.base_msat,
-        fee_proportional_millionths: hop.fees.proportional_millionths,
-        cltv_expiry_delta: hop.cltv_expiry_delta.into(),
-    };
-    let hints = invoice.route_hints().into_iter().map(|hint| hint.0.into_iter().map(hop).collect());
-    let flags = invoice.features().map_or(&[][..], |features| features.le_flags());
-    let bits = flags.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
-    let (description, description_hash) = match invoice.description() {
-        Bolt11InvoiceDescriptionRef::Direct(text) => (text.as_inner().0.clone(), String::new()),
-        Bolt11InvoiceDescriptionRef::Hash(hash) => (String::new(), hash.0.to_string()),
-    };
-    let num_msat = signed(invoice.amount_milli_satoshis().unwrap_or(0));
-    lnrpc::PayReq {
-        destination: invoice.get_payee_pub_key().to_string(),
-        payment_hash: invoice.payment_hash().to_string(),
-        num_satoshis: num_msat / 1000,
-        num_msat,
-        timestamp: signed(invoice.duration_since_epoch().as_secs()),
-        expiry: signed(invoice.expiry_time().as_secs()),
-        description,
-        description_hash,
-        fallback_addr: invoice.fallback_addresses().first().map(ToString::to_string).unwrap_or_default(),
-        cltv_expiry: signed(invoice.min_final_cltv_expiry_delta()),
-        route_hints: hints.map(|hop_hints| lnrpc::RouteHint { hop_hints }).collect(),
-        payment_addr: invoice.payment_secret().0.into(),
-        features: convert::features((0..).zip(bits).filter_map(|(bit, is_set)| is_set.then_some(bit))),
-    }
 }
 
 fn state(payment: &v1::Payment) -> InvoiceState {
@@ -336,7 +307,7 @@ async fn all_with_channels(call: &Call, payments: Vec<v1::Payment>) -> Result<Ve
 pub fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
     // A settled invoice needs its index, which waits for a receipt if any gateway demands those.
     let state = if payment.awaits_receipt { InvoiceState::Open } else { state(payment) };
-    let parsed = payment.invoice.parse().ok().as_ref().map(pay_req);
+    let parsed = payment.invoice.parse().ok().as_ref().map(bolt11::terms);
     let (is_keysend, amount_msat) = (parsed.is_none(), payment.amount_msat.unwrap_or(0));
     let without_text =
         || lnrpc::PayReq { num_msat: amount_msat, timestamp: seconds(payment.create_time), ..Default::default() };
