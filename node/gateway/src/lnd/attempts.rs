@@ -1,7 +1,6 @@
 //! The HTLCs of an outbound payment, and why they have failed.
 
 use holdfast_client::v1::{self, FailureReason, PaymentStatus};
-use lightning_invoice::Bolt11Invoice;
 
 use super::{
     bolt11,
@@ -19,7 +18,7 @@ pub fn attempts(payment: &v1::Payment, payee: Option<&str>) -> Vec<lnrpc::HtlcAt
     if payment.status() != PaymentStatus::Failed
         && parts.iter().map(|part| part.amount_msat).sum::<i64>() < payment.amount_msat.unwrap_or(0)
     {
-        let of_invoice = || Some(payment.invoice.parse::<Bolt11Invoice>().ok()?.get_payee_pub_key().to_string());
+        let of_invoice = || bolt11::payee(&payment.invoice);
         let node_id = payee.map(String::from).or_else(of_invoice).unwrap_or_else(|| "0".repeat(66));
         let (amount_msat, fee_msat) = (payment.amount_msat.unwrap_or(0), payment.fee_msat.unwrap_or(0));
         let hops = vec![v1::PaymentHop { node_id, fee_msat, ..Default::default() }];

@@ -3,8 +3,6 @@
 //! Nothing here verifies a signature. That would be most of the work for each row of a list, and would prove nothing,
 //! because a replica could sign with a key of its own. [`receiving`](crate::receiving) checks that an invoice is ours.
 
-use std::ops::Deref;
-
 use bitcoin::bech32::{Fe32, Fe32IterExt};
 use holdfast_proto::node::signed;
 use lightning_invoice::{
@@ -38,6 +36,14 @@ pub fn payment_addr(invoice: &str) -> Option<Vec<u8>> {
     None
 }
 
+/// Returns the payee's id. An invoice with blinded paths has no secret, and its key belongs to no node.
+pub fn payee(invoice: &str) -> Option<String> {
+    let invoice: SignedRawBolt11Invoice = invoice.parse().ok()?;
+    invoice.payment_secret()?;
+    let key = invoice.payee_pub_key().cloned().or_else(|| invoice.recover_payee_pub_key().ok())?;
+    Some(key.0.to_string())
+}
+
 /// Returns all that `DecodePayReq` shows, except for the payee and the on-chain address.
 pub fn terms(invoice: &SignedRawBolt11Invoice) -> lnrpc::PayReq {
     let invoice = invoice.raw_invoice();
@@ -48,7 +54,7 @@ pub fn terms(invoice: &SignedRawBolt11Invoice) -> lnrpc::PayReq {
         fee_proportional_millionths: hop.fees.proportional_millionths,
         cltv_expiry_delta: hop.cltv_expiry_delta.into(),
     };
-    let hint = |route: &PrivateRoute| lnrpc::RouteHint { hop_hints: route.deref().0.iter().map(hop).collect() };
+    let hint = |route: &PrivateRoute| lnrpc::RouteHint { hop_hints: route.0.iter().map(hop).collect() };
     let flags = invoice.features().map_or(&[][..], |features| features.le_flags());
     let bits = flags.iter().flat_map(|byte| (0..8).map(move |bit| byte >> bit & 1 == 1));
     let num_msat = signed(invoice.amount_pico_btc().unwrap_or(0) / 10);
@@ -72,30 +78,46 @@ pub fn terms(invoice: &SignedRawBolt11Invoice) -> lnrpc::PayReq {
 
 #[cfg(test)]
 mod tests {
-    use lightning_invoice::Bolt11Invoice;
+    use std::time::Duration;
+
+    use bitcoin::{
+        hashes::{Hash, sha256},
+        secp256k1::{Secp256k1, SecretKey},
+    };
+    use lightning_invoice::{Bolt11Invoice, Currency, InvoiceBuilder, PaymentSecret, RouteHint, RoutingFees};
 
     use super::*;
 
-    /// This example from BOLT 11 begins with its secret, and does not name its payee.
-    const PLAIN: &str = "lnbc2500u1pvjluezsp5zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zyg3zygspp5qqqsyqcyq5rqwzq\
-        fqqqsyqcyq5rqwzqfqqqsyqcyq5rqwzqfqypqdq5xysxxatsyp3k7enxv4jsxqzpu9qrsgquk0rl77nj30yxdy8j9v\
-        dx85fkpmdla2087ne0xh8nhedh8w27kyke0lp53ut353s06fv3qfegext0eh0ymjpf39tuven09sam30g4vgpfna3r\
-        h";
-    /// This one names its payee before its secret, and has route hints.
-    const HINTED: &str = "lnbc100p1psj9jhxdqud3jxktt5w46x7unfv9kz6mn0v3jsnp4q0d3p2sfluzdx45tqcsh2pu5qc7lgq0xs578ngs6\
-        s0s68ua4h7cvspp5q6rmq35js88zp5dvwrv9m459tnk2zunwj5jalqtyxqulh0l5gflssp5nf55ny5gcrfl30xuhzj\
-        3nphgj27rstekmr9fw3ny5989s300gyus9qyysgqcqpcrzjqw2sxwe993h5pcm4dxzpvttgza8zhkqxpgffcrf5v25\
-        nwpr3cmfg7z54kuqq8rgqqqqqqqq2qqqqq9qq9qrzjqd0ylaqclj9424x9m8h2vcukcgnm6s56xfgu3j78zyqzhgs4\
-        hlpzvznlugqq9vsqqqqqqqlgqqqqqeqq9qrzjqwldmj9dha74df76zhx6l9we0vjdquygcdt3kssupehe64g6yyp5y\
-        z5rhuqqwccqqyqqqqlgqqqqjcqq9qrzjqf9e58aguqr0rcun0ajlvmzq3ek63cw2w282gv3z5uupmuwvgjtq2z55qs\
-        qqg6qqqyqqqrtnqqqzq3cqygrzjqvphmsywntrrhqjcraumvc4y6r8v4z5v593trte429v4hredj7ms5z52usqq9ng\
-        qqqqqqqlgqqqqqqgq9qrzjq2v0vp62g49p7569ev48cmulecsxe59lvaw3wlxm7r982zxa9zzj7z5l0cqqxusqqyqq\
-        qqlgqqqqqzsqygarl9fh38s0gyuxjjgux34w75dnc6xp2l35j7es3jd4ugt3lu0xzre26yg5m7ke54n2d5sym4xcmx\
-        tl8238xxvw5h5h5j5r6drg6k6zcqj0fcwg";
+    /// The first has only what it must. The second names its payee, an amount, an expiry and a route before its secret.
+    fn invoices() -> [String; 2] {
+        let (secp, key) = (Secp256k1::new(), SecretKey::from_slice(&[1; 32]).unwrap());
+        let hop = RouteHintHop {
+            src_node_id: key.public_key(&secp),
+            short_channel_id: 7,
+            fees: RoutingFees { base_msat: 1, proportional_millionths: 2 },
+            cltv_expiry_delta: 80,
+            htlc_minimum_msat: None,
+            htlc_maximum_msat: None,
+        };
+        let plain = || InvoiceBuilder::new(Currency::Regtest).description("1 tea".into());
+        let hinted = plain()
+            .payee_pub_key(key.public_key(&secp))
+            .amount_milli_satoshis(1001)
+            .expiry_time(Duration::from_secs(90))
+            .private_route(RouteHint(vec![hop]));
+        [plain(), hinted].map(|builder| {
+            let builder = builder
+                .payment_hash(sha256::Hash::hash(b"tea"))
+                .payment_secret(PaymentSecret(sha256::Hash::hash(b"secret").to_byte_array()))
+                .duration_since_epoch(Duration::from_secs(1_800_000_000))
+                .min_final_cltv_expiry_delta(42);
+            builder.build_signed(|hash| secp.sign_ecdsa_recoverable(hash, &key)).unwrap().to_string()
+        })
+    }
 
     #[test]
     fn the_secret_is_the_one_that_ldk_reads() {
-        for text in [PLAIN, HINTED] {
+        for text in &invoices() {
             let secret = text.parse::<Bolt11Invoice>().unwrap().payment_secret().0.to_vec();
             assert_eq!(payment_addr(text).as_ref(), Some(&secret));
             assert_eq!(payment_addr(&text.to_uppercase()).as_ref(), Some(&secret));
@@ -103,18 +125,19 @@ mod tests {
                 assert!(payment_addr(&text[..end]).is_none_or(|found| found == secret));
             }
         }
-        for other in ["", "ln1", "é1é", &PLAIN[2..]] {
+        for other in ["", "ln1", "é1é", &invoices()[0][2..]] {
             assert_eq!(payment_addr(other), None);
         }
     }
 
     #[test]
     fn the_terms_are_those_of_the_verified_invoice_with_its_defaults() {
-        for text in [PLAIN, HINTED] {
+        for text in &invoices() {
             let verified: Bolt11Invoice = text.parse().unwrap();
             let shown = terms(&text.parse().unwrap());
+            assert_eq!(payee(text), Some(verified.get_payee_pub_key().to_string()));
             assert_eq!(shown.payment_hash, verified.payment_hash().to_string());
-            assert_eq!(Some(shown.num_msat), verified.amount_milli_satoshis().map(signed));
+            assert_eq!(shown.num_msat, signed(verified.amount_milli_satoshis().unwrap_or(0)));
             assert_eq!(shown.timestamp, signed(verified.duration_since_epoch().as_secs()));
             assert_eq!(shown.expiry, signed(verified.expiry_time().as_secs()));
             assert_eq!(shown.cltv_expiry, signed(verified.min_final_cltv_expiry_delta()));
