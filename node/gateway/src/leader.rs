@@ -90,6 +90,15 @@ impl Call {
         })
     }
 
+    /// Calls `ListPayments`. A page can be large, and [`Self::on_leader`] would encode it again after its checks.
+    pub async fn payments_page(&self, request: &v1::ListPaymentsRequest) -> Result<v1::ListPaymentsResponse, Status> {
+        let answer = self.unchecked("ListPayments", encode(request)).await?;
+        match &self.gateway.receiving {
+            Some(receiving) => receiving.payments(&self.gateway.node, request, answer).await,
+            None => decode(answer),
+        }
+    }
+
     /// A page of payments that also lists those without a receipt, as pending.
     pub async fn whole_page(&self, request: &v1::ListPaymentsRequest) -> Result<v1::ListPaymentsResponse, Status> {
         let mut list: v1::ListPaymentsResponse = decode(self.unchecked("ListPayments", encode(request)).await?)?;

@@ -8,7 +8,7 @@ use super::{
     convert::timestamp,
     imported::{self, Listed},
 };
-use crate::{gateway::Call, leader::ask};
+use crate::gateway::Call;
 
 /// Limits the memory for one answer.
 const LONGEST: usize = 20_000;
@@ -91,7 +91,7 @@ impl Page {
             };
             let enough = all.len() + length;
             while all.len() < enough {
-                let page = ask!(call, list_payments, request.clone()).await?;
+                let page = call.payments_page(&request).await?;
                 all.extend(page.payments.into_iter().filter(keep));
                 if page.next_page_token.is_empty() {
                     break;

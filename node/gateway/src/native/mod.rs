@@ -191,7 +191,7 @@ async fn list_payments(call: Call, request: v1::ListPaymentsRequest) -> Result<v
     if request.direction() != v1::PaymentDirection::Inbound && request.status() != v1::PaymentStatus::Succeeded {
         call.fence_payments().await?;
     }
-    let page = ask!(call, list_payments, request).await?;
+    let page = call.payments_page(&request).await?;
     call.confirm_failures(&page.payments).await?;
     Ok(page)
 }

@@ -69,7 +69,7 @@ impl Receiving {
             "GetPayment" | "SettleInvoice" | "CancelInvoice" | "ClaimRefund" => {
                 encode(&self.payment(node, method, request, self.read(answer)?).await?)
             }
-            "ListPayments" => encode(&self.payments(node, &decode(request)?, self.read(answer)?).await?),
+            "ListPayments" => encode(&self.payments(node, &decode(request)?, answer).await?),
             "GetReceipts" => {
                 let list: v1::GetReceiptsResponse = decode(answer)?;
                 list.receipts.iter().try_for_each(|receipt| self.pins.check_receipt(receipt)).map_err(refuse)?;
@@ -139,12 +139,14 @@ impl Receiving {
         Ok(payment)
     }
 
-    async fn payments(
+    /// Like [`Self::verify`] for `ListPayments`, but leaves the page decoded.
+    pub async fn payments(
         &self,
         node: &Node,
         request: &v1::ListPaymentsRequest,
-        mut list: v1::ListPaymentsResponse,
+        answer: Bytes,
     ) -> Result<v1::ListPaymentsResponse, Status> {
+        let mut list: v1::ListPaymentsResponse = self.read(answer)?;
         self.confirm_payments(node, request.direction(), &mut list.payments).await?;
         let is_by_settling = matches!(request.start, Some(Start::AfterSettleSequence(_)));
         // The client continues after the last one that it gets, and would never see one that is left out.
