@@ -90,6 +90,8 @@ fn set(message: &MessageDescriptor, fields: &mut Map<String, Value>, path: &str,
 /// Appends an encoded message as JSON on one line. Zeros are there too, and 64-bit numbers are strings.
 pub fn write(descriptor: MessageDescriptor, encoded: Bytes, out: &mut Vec<u8>) -> Result<(), Status> {
     let broken = |error: &dyn std::error::Error| Status::internal(format!("the answer has no JSON form: {error}"));
+    // Most answers fit. Each step of growth would copy the text and wipe the old buffer.
+    out.reserve(3 * encoded.len());
     let message = DynamicMessage::decode(descriptor, encoded).map_err(|error| broken(&error))?;
     let options = SerializeOptions::new().use_proto_field_name(true).skip_default_fields(false);
     message.serialize_with_options(&mut serde_json::Serializer::new(out), &options).map_err(|error| broken(&error))
