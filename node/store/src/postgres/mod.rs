@@ -37,6 +37,7 @@ mod scopes;
 pub(crate) mod sequences;
 mod servers;
 mod settled;
+mod sharing;
 mod snapshots;
 mod text;
 mod versions;

@@ -1,5 +1,6 @@
 //! Queries for payments and their parts, idempotency keys, and offers.
 
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use holdfast_model::{
@@ -15,6 +16,7 @@ use super::pages::{Sequences, bigint};
 use super::read::{PgReader, array, named, period, unsigned};
 use super::rows::{direction_name, kind_name, status_name};
 use super::scopes::{is_among, sequences_of};
+use super::sharing::for_each_key;
 use super::text::{given, text};
 
 /// Without a filter, so many payments cost about as much as a lookup.
@@ -63,8 +65,7 @@ impl PgReader {
 
     /// The payment with this id; if the node paid itself, the outbound one.
     pub async fn payment(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, ReadError> {
-        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1 ORDER BY direction DESC LIMIT 1");
-        Ok(self.lookup(&sql, &[&&payment_id[..]], payment).await?.pop())
+        Ok(self.payments_with_id(payment_id).await?.into_iter().max_by_key(|row| row.direction == Direction::Outbound))
     }
 
     pub async fn payment_in(
@@ -72,8 +73,7 @@ impl PgReader {
         payment_id: [u8; 32],
         direction: Direction,
     ) -> Result<Option<PaymentRow>, ReadError> {
-        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1 AND direction = $2");
-        Ok(self.lookup(&sql, &[&&payment_id[..], &direction_name(direction)], payment).await?.pop())
+        Ok(self.payments_with_id(payment_id).await?.into_iter().find(|row| row.direction == direction))
     }
 
     /// Like [`Self::payment_in`], for several ids in one query. The rows have no order.
@@ -84,8 +84,10 @@ impl PgReader {
     }
 
     pub async fn payments_with_id(&self, payment_id: [u8; 32]) -> Result<Vec<PaymentRow>, ReadError> {
-        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = $1");
-        self.lookup(&sql, &[&&payment_id[..]], payment).await
+        static SQL: LazyLock<String> = LazyLock::new(|| {
+            for_each_key(&format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = decode(asked.key, 'hex')"))
+        });
+        self.shared_lookup(SQL.as_str(), &hex::encode(payment_id), payment).await
     }
 
     /// Finds the payment of an offer or a refund, whose id is not its hash. A failed one comes last.
@@ -130,17 +132,20 @@ impl PgReader {
     }
 
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
+        static SQL: LazyLock<String> = LazyLock::new(|| {
+            for_each_key("SELECT request, payment_id FROM holdfast.payment_keys k WHERE k.key = asked.key")
+        });
         self.must_hold_key(key).await?;
-        let sql = "SELECT request, payment_id FROM holdfast.payment_keys WHERE key = $1";
         let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });
-        Ok(self.lookup(sql, &[&key], decode).await?.pop())
+        Ok(self.shared_lookup(SQL.as_str(), key, decode).await?.pop())
     }
 
     /// The outbound payment that was ordered under this key, as that attempt left it.
     pub async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {
+        static SQL: LazyLock<String> =
+            LazyLock::new(|| for_each_key(&format!("{PAYMENT} FROM ({ATTEMPT}) AS attempt")));
         self.must_hold_key(key).await?;
-        let sql = format!("{PAYMENT} FROM ({ATTEMPT}) AS attempt");
-        Ok(self.lookup(&sql, &[&key], payment).await?.pop())
+        Ok(self.shared_lookup(SQL.as_str(), key, payment).await?.pop())
     }
 
     /// Up to `limit` offers created before the one with sequence `before`, newest first.
@@ -200,7 +205,7 @@ const PAYMENT: &str =
 const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
     JOIN holdfast.payments p ON p.payment_id = k.payment_id AND p.direction = 'outbound',
     LATERAL jsonb_populate_record(p, COALESCE(k.failed_attempt, '{}')) AS attempt
-    WHERE k.key = $1 AND NOT EXISTS (SELECT FROM holdfast.payments i
+    WHERE k.key = asked.key AND NOT EXISTS (SELECT FROM holdfast.payments i
         WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)";
 
 /// A later page begins after the payment with sequence `last`.

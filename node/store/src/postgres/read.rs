@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use holdfast_model::{ChannelRow, ChannelState, Opening, Page, PeerRow, ReadError};
 use holdfast_postgres::{Deadline, Durability, Failure, PgConfig, Purpose, Session, answered};
 use tokio::runtime::Handle;
@@ -19,6 +20,7 @@ use super::from_bigint;
 use super::lookups::Lookups;
 use super::purpose;
 use super::sequences;
+use super::sharing::Sharing;
 use super::text::given;
 
 /// Postgres runs the statements of a connection one after another, and a list can take seconds. So lists have a connection
@@ -49,9 +51,13 @@ impl Link {
 struct Connection {
     session: Session,
     lookups: Lookups,
+    sharing: Sharing<Option<RowsByKey>>,
     sequences_checked: OnceCell<()>,
     listens: OnceCell<()>,
 }
+
+/// The rows that a shared statement has found, in the order of its keys.
+type RowsByKey = Arc<Vec<Vec<Row>>>;
 
 impl Connection {
     fn is_to_standby(&self) -> bool {
@@ -60,6 +66,28 @@ impl Connection {
 
     async fn check_sequences(&self) -> Result<(), tokio_postgres::Error> {
         self.sequences_checked.get_or_try_init(|| sequences::catch_up(&self.session.client)).await.copied()
+    }
+
+    async fn shared_lookup(self: Arc<Self>, sql: &'static str, key: &str) -> Result<Vec<Row>, tokio_postgres::Error> {
+        let on = self.clone();
+        let (index, answer) = self.sharing.join(sql, key, move |keys| on.rows_by_key(sql, keys).boxed());
+        if let Some(rows) = answer.await.and_then(|all| all.get(index).cloned()) {
+            return Ok(rows);
+        }
+        // Another caller's key may have failed the statement, for example with a NUL.
+        let alone = vec![key.to_owned()];
+        self.lookups.query(&self.session.client, sql, &[&alone]).await
+    }
+
+    /// Returns `None` if the statement fails.
+    async fn rows_by_key(self: Arc<Self>, sql: &'static str, keys: Vec<String>) -> Option<RowsByKey> {
+        let rows = self.lookups.query(&self.session.client, sql, &[&keys]).await.ok()?;
+        let mut all: Vec<Vec<Row>> = vec![Vec::new(); keys.len()];
+        for row in rows {
+            let index: i64 = row.try_get(row.len() - 1).ok()?;
+            all.get_mut(usize::try_from(index).ok()?)?.push(row);
+        }
+        Some(Arc::new(all))
     }
 }
 
@@ -356,6 +384,18 @@ impl PgReader {
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
+    /// Like [`Self::lookup`], but concurrent callers [share](super::sharing) a statement. `sql` must come from
+    /// [`for_each_key`](super::sharing::for_each_key).
+    pub(super) async fn shared_lookup<T>(
+        &self,
+        sql: &'static str,
+        key: &str,
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let rows = self.ask(&self.main, |on| async move { on.shared_lookup(sql, key).await }).await?;
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
     /// Like [`Self::rows`], for a statement that takes numbers from [`sequences`].
     pub(super) async fn write<T>(
         &self,
@@ -425,6 +465,7 @@ impl PgReader {
                 let connection = Connection {
                     session: connected,
                     lookups: Lookups::default(),
+                    sharing: Sharing::default(),
                     sequences_checked: OnceCell::new(),
                     listens: OnceCell::new(),
                 };

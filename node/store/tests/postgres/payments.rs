@@ -400,3 +400,29 @@ async fn lookups_stay_prepared_for_a_while_and_outlive_migrations_and_connection
     assert_eq!(admin.execute(end, &[]).await.unwrap(), 1);
     is_found().await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn concurrent_lookups_share_a_statement_and_each_gets_its_own_answer() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let begun = |id: u8| Effect::Payment(payment(id, Direction::Outbound, PaymentStatus::Pending));
+    store.commit(&batch(vec![begun(1), key("a", 7, 1), begun(2), key("b", 7, 2)])).await.unwrap();
+    let (reader, admin) = (PgReader::new(server.config()), server.admin().await);
+    admin.batch_execute("ALTER ROLE ALL SET log_min_duration_statement = 0").await.unwrap();
+    assert_eq!(reader.attempt("unused").await.unwrap(), None);
+    let ids = async |keys: [&str; 5]| {
+        let answers = futures::future::join_all(keys.map(|key| reader.attempt(key))).await;
+        Vec::from_iter(answers.into_iter().map(|answer| answer.ok().map(|row| row.map(|row| row.payment_id[0]))))
+    };
+
+    let [one, two] = [Some(Some(1)), Some(Some(2))];
+    assert_eq!(ids(["a", "b", "unused", "a", "b"]).await, [one, two, Some(None), one, two]);
+    // Postgres logs a statement before it takes the next one.
+    reader.peers().await.unwrap();
+    let log = server.log();
+    let statements =
+        log.lines().filter(|line| line.contains(" execute ") && line.contains("SELECT payment_id")).count();
+    assert!((2..6).contains(&statements), "six lookups took {statements} statements");
+
+    assert_eq!(ids(["a", "b", "\0", "a", "b"]).await, [one, two, None, one, two]);
+}
