@@ -202,11 +202,13 @@ const PAYMENT: &str =
         AND EXISTS (SELECT FROM holdfast.awaited_receipts AS awaited (id) WHERE awaited.id = payment_id)";
 
 /// If the node pays its own invoice, the key that created the invoice has the same payment id.
+///
+/// With `i.direction = 'inbound'`, Postgres would read all inbound payments if its statistics take them for rare.
 const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
     JOIN holdfast.payments p ON p.payment_id = k.payment_id AND p.direction = 'outbound',
     LATERAL jsonb_populate_record(p, COALESCE(k.failed_attempt, '{}')) AS attempt
     WHERE k.key = asked.key AND NOT EXISTS (SELECT FROM holdfast.payments i
-        WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)";
+        WHERE i.payment_id = k.payment_id AND i.direction <> 'outbound' AND i.created_at = k.at)";
 
 /// A later page begins after the payment with sequence `last`.
 fn settled_after(after: u64, last: Option<u64>) -> String {
