@@ -17,6 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
 
+use super::sweep::sweep_if_full;
+
 const MAX_BYTES: usize = 256;
 
 /// The earlier use of a request's key, if any.
@@ -87,7 +89,7 @@ impl Turns {
         let turn = {
             let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
             // Forgets keys that no call uses or waits for.
-            turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+            sweep_if_full(&mut turns, |turn| Arc::strong_count(turn) > 1);
             turns.entry(key.to_owned()).or_default().clone()
         };
         turn.lock_owned().await
@@ -143,8 +145,11 @@ mod tests {
         assert!(!second.is_finished());
         drop(first);
         drop(second.await.unwrap());
-        drop(turns.take("c").await);
-        assert_eq!(turns.0.lock().unwrap().len(), 2, "unused keys are forgotten");
+        for key in 0..100 {
+            drop(turns.take(&format!("key {key}")).await);
+        }
+        let known = turns.0.lock().unwrap();
+        assert!(known.len() < 10 && known.contains_key("b"), "only unused keys are forgotten");
     }
 
     /// If a client disconnects while the store hangs, a second one must wait until the first payment is committed.

@@ -11,6 +11,7 @@ pub mod mempool;
 pub mod outcomes;
 pub mod parse;
 pub mod pending;
+mod sweep;
 
 use std::{
     collections::BTreeSet,

@@ -10,6 +10,8 @@ use bitcoin::hashes::{Hash, sha256};
 use holdfast_commit::queue::{CommitLock, CommitQueue};
 use tokio::sync::watch;
 
+use super::sweep::sweep_if_full;
+
 /// The waiting calls, by payment id or by the name of a channel.
 #[derive(Default)]
 pub struct Outcomes(Mutex<HashMap<[u8; 32], watch::Sender<Option<u64>>>>);
@@ -26,7 +28,7 @@ impl Outcomes {
     /// Subscribes to an outcome. Call this before the payment begins, or read the payment's row afterwards.
     pub fn watch(&self, id: [u8; 32]) -> Watch {
         let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        waiting.retain(|_, sender| !sender.is_closed());
+        sweep_if_full(&mut waiting, |sender| !sender.is_closed());
         waiting.entry(id).or_insert_with(|| watch::Sender::new(None)).subscribe()
     }
 
