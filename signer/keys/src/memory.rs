@@ -116,9 +116,9 @@ fn run<T>(work: impl FnOnce() -> T) -> T {
 
 #[inline(never)]
 fn overwrite() {
-    let mut area = [0xa5_u8; DEPTH];
-    black_box(&mut area).fill(0);
-    black_box(&area);
+    let mut area = [0_u8; DEPTH];
+    // The reference is mutable, so the compiler cannot replace the array with a constant outside the stack.
+    black_box(&mut area);
 }
 
 #[cfg(any(test, feature = "testing"))]
