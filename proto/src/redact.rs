@@ -25,8 +25,8 @@ macro_rules! redacted {
 redacted! {
     signer::GetReplicaSecretsResponse { ; inbound_payment_key, peer_storage_key, receive_auth_key }
     signer::PeerProof { channel_keys_id, number; secret }
-    signer::EcdhRequest { term, point; tweak }
-    signer::EcdhResponse { ; shared_secret }
+    signer::EcdhRequest { term, point, more_points; tweak }
+    signer::EcdhResponse { ; shared_secret, more_secrets }
     signer::SignInvoiceRequest { term; invoice }
     signer::SignCounterpartyCommitmentRequest {
         term, channel, commitment; inbound_htlc_preimages, outbound_htlc_preimages
@@ -155,10 +155,13 @@ mod tests {
             "GetReplicaSecretsResponse",
         );
         shows_no_secret(
-            &signer::EcdhRequest { term: 1, point: vec![2; 33], tweak: Some(secret.clone()) },
+            &signer::EcdhRequest { term: 1, point: vec![2; 33], tweak: Some(secret.clone()), more_points: vec![] },
             "EcdhRequest",
         );
-        shows_no_secret(&signer::EcdhResponse { shared_secret: secret.clone() }, "EcdhResponse");
+        shows_no_secret(
+            &signer::EcdhResponse { shared_secret: secret.clone(), more_secrets: vec![secret.clone()] },
+            "EcdhResponse",
+        );
         shows_no_secret(&signer::SignInvoiceRequest { term: 1, invoice: TEXT.into() }, "SignInvoiceRequest");
         shows_no_secret(
             &signer::SignCounterpartyCommitmentRequest {

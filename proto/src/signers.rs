@@ -15,6 +15,8 @@ use crate::{
 /// The most bytes of a request with a PSBT or with blocks. A PSBT contains the whole transaction of each coin, and one
 /// that nodes relay has at most 100 kB.
 pub const LARGEST_REQUEST: usize = 32 << 20;
+/// The most points in one `Ecdh`. The first secret waits for the others, which take about a millisecond together.
+pub const ECDHS_AT_ONCE: usize = 16;
 /// The most payments in one `Release`. All other decisions wait meanwhile.
 pub const RELEASED_AT_ONCE: usize = 64;
 /// The most hashes and orders in one `GetOrderOutcomes`.

@@ -9,7 +9,7 @@ use lightning::{
 };
 use tokio::sync::{broadcast, mpsc};
 
-use crate::incoming::ChannelMessage;
+use crate::incoming::{ChannelMessage, Incoming};
 
 /// LDK's message handlers, and the node key. All methods but the first three may block.
 ///
@@ -31,8 +31,8 @@ pub trait Node: Send + Sync {
     fn connected(&self, peer: PublicKey, init: &Init, inbound: bool) -> bool;
     fn disconnected(&self, peer: PublicKey);
 
-    /// Sees each of the messages that have come together, before the first is received.
-    fn foresee(&self, _peer: PublicKey, _message: &ChannelMessage) {}
+    /// Sees the messages that have come together, before the first is received.
+    fn foresee(&self, _peer: PublicKey, _messages: &[Incoming]) {}
     fn receive(&self, peer: PublicKey, message: ChannelMessage);
     fn receive_onion(&self, peer: PublicKey, message: &OnionMessage);
 

@@ -99,11 +99,7 @@ impl Peers {
         let deliver = move |peers: &Self| {
             peers.introduce(&from);
             let introduced = peers.introduced.read().unwrap_or_else(PoisonError::into_inner);
-            for message in &messages {
-                if let Incoming::Channel(message) = message {
-                    peers.node.foresee(from.peer.node_id, message);
-                }
-            }
+            peers.node.foresee(from.peer.node_id, &messages);
             messages.into_iter().take_while(|_| from.is_open()).for_each(|message| peers.receive(&from, message));
             drop(introduced);
             if !is_quiet && peers.must_flush() {

@@ -5,6 +5,7 @@ mod proofs;
 pub(crate) mod refused;
 
 use std::{
+    iter,
     sync::{Arc, atomic::Ordering},
     time::Instant,
 };
@@ -25,6 +26,7 @@ use holdfast_proto::{
     error::Error,
     lightning::{CommitmentNumber, made_after_losses, parameters_to_ldk, parse, spendable_to_wire},
     signer::v1::{self, sign_gossip_request::Message as Gossip},
+    signers::ECDHS_AT_ONCE,
     tls::Credentials,
 };
 use lightning::{
@@ -348,12 +350,24 @@ impl RemoteKeys {
     }
 
     /// Fetches the shared secrets that LDK will need soon, for the onions of HTLCs that just arrived. Does not block.
+    /// Points that you pass together share their calls to the signer.
     pub fn prefetch_ecdh(&self, points: impl IntoIterator<Item = PublicKey>) {
-        for point in points {
-            let Some(promise) = self.0.secrets_ahead.promise(point) else { continue };
-            let request = self.ecdh_request(&point, None);
+        // A token is slow, but serves separate calls at the same time.
+        let at_once = if self.0.info.identity_in_token { 1 } else { ECDHS_AT_ONCE };
+        let mut wanted =
+            points.into_iter().fuse().filter_map(|point| Some((point, self.0.secrets_ahead.promise(point)?)));
+        loop {
+            let (points, promises): (Vec<_>, Vec<_>) = wanted.by_ref().take(at_once).unzip();
+            let [first, more @ ..] = points.as_slice() else { return };
+            let more_points = more.iter().map(|point| point.serialize().to_vec()).collect();
+            let request = v1::EcdhRequest { more_points, ..self.ecdh_request(first, None) };
             let keep = move |answer: Result<v1::EcdhResponse, Error>| {
-                promise.keep(answer.and_then(|answer| shared_secret(answer.shared_secret)).ok());
+                let Ok(answer) = answer else { return };
+                for (promise, secret) in
+                    promises.into_iter().zip(iter::once(answer.shared_secret).chain(answer.more_secrets))
+                {
+                    promise.keep(shared_secret(secret).ok());
+                }
             };
             self.0.session.transport().ecdh_ahead(request, Box::new(keep));
         }
@@ -397,6 +411,7 @@ impl RemoteKeys {
             term: self.0.session.term,
             point: point.serialize().to_vec(),
             tweak: tweak.map(|tweak| tweak.to_be_bytes().to_vec()),
+            more_points: vec![],
         }
     }
 }

@@ -21,8 +21,11 @@ async fn p1_a_front_gets_nothing_from_signer_or_api_and_stays_cut_off_after_a_ta
     let front = scene.front_of(alice).await.unwrap();
     let stolen = Credentials::load(&front.identity().certificate, &front.identity().key, &front.identity().ca).unwrap();
     let mut signer = SignerClient::new(connect_lazy(&scene.signer().endpoint(), &stolen, Role::Signer));
-    let ecdh =
-        EcdhRequest { term: scene.info().await.unwrap().term as u64, point: alice.serialize().into(), tweak: None };
+    let ecdh = EcdhRequest {
+        term: scene.info().await.unwrap().term as u64,
+        point: alice.serialize().into(),
+        ..Default::default()
+    };
     assert_eq!(signer.ecdh(ecdh).await.unwrap_err().code(), Code::PermissionDenied);
     let mut api = Client::new(connect_lazy(&scene.leader().await.unwrap().0.api(), &stolen, Role::Replica));
     let admit = v1::AdmitFrontRequest { name: front.name().into() };

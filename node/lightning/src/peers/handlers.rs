@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bitcoin::{constants::ChainHash, secp256k1::PublicKey};
 use holdfast_gossip::{Logger, MessageRouter, Router, intake::Intake};
-use holdfast_hub::{ChannelMessage, Graph, Node, Relation};
+use holdfast_hub::{ChannelMessage, Graph, Incoming, Node, Relation};
 use holdfast_requests::quarantine::{Quarantine, Suspect, trail::blame};
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wire::{bolt8::Secret, gossip::Gossip};
@@ -134,12 +134,13 @@ impl Node for Handlers {
         self.onion_limiter.forget(&peer);
     }
 
-    fn foresee(&self, peer: PublicKey, message: &ChannelMessage) {
-        if let ChannelMessage::UpdateAddHTLC(htlc) = message
-            && self.gate.is_live(peer, htlc.channel_id)
-        {
-            self.keys.prefetch_ecdh(htlc.onion_routing_packet.public_key);
-        }
+    fn foresee(&self, peer: PublicKey, messages: &[Incoming]) {
+        self.keys.prefetch_ecdh(messages.iter().filter_map(|message| match message {
+            Incoming::Channel(ChannelMessage::UpdateAddHTLC(htlc)) if self.gate.is_live(peer, htlc.channel_id) => {
+                htlc.onion_routing_packet.public_key.ok()
+            }
+            _ => None,
+        }));
     }
 
     fn receive(&self, peer: PublicKey, message: ChannelMessage) {

@@ -12,7 +12,7 @@ use bitcoin::{
     constants::ChainHash,
     secp256k1::{All, PublicKey, Secp256k1, SecretKey},
 };
-use holdfast_proto::identity::Role;
+use holdfast_proto::{identity::Role, signers::ECDHS_AT_ONCE};
 use holdfast_signer_client::{Destinations, Error, Grpc, RemoteKeys, Transport, announce_term, v1};
 use lightning::{
     ln::msgs::{UnsignedChannelUpdate, UnsignedGossipMessage},
@@ -175,14 +175,29 @@ fn ecdh_can_be_prefetched() {
     let asked_when_needed = keys.ecdh(Recipient::Node, &point(1), None).unwrap();
     signer.calls();
     keys.prefetch_ecdh([point(1), point(2)]);
-    assert_eq!(signer.calls(), ["ecdh"; 2]);
+    assert_eq!(signer.calls(), ["ecdh"]);
     assert_eq!(keys.ecdh(Recipient::Node, &point(1), None).unwrap(), asked_when_needed);
     keys.ecdh(Recipient::Node, &point(2), None).unwrap();
     assert!(signer.calls().is_empty());
     // If the prefetch failed, the client asks again when LDK needs the secret.
     signer.order([Error::unavailable("away")]);
-    keys.prefetch_ecdh([point(3)]);
+    keys.prefetch_ecdh([point(3), point(4)]);
     keys.ecdh(Recipient::Node, &point(3), None).unwrap();
+    keys.ecdh(Recipient::Node, &point(4), None).unwrap();
+    assert_eq!(signer.calls(), ["ecdh"; 3]);
+}
+
+#[test]
+fn prefetched_points_share_calls_and_get_their_own_secrets() {
+    let signer = InProcess::new();
+    let keys = keys(&signer);
+    let points: Vec<_> = (1..=u8::MAX).map(point).take(ECDHS_AT_ONCE + 1).collect();
+    let secrets = || Vec::from_iter(points.iter().map(|point| keys.ecdh(Recipient::Node, point, None).unwrap()));
+    let one_by_one = secrets();
+    signer.calls();
+    // A point that repeats is fetched once.
+    keys.prefetch_ecdh(points.iter().flat_map(|point| [*point; 2]));
+    assert_eq!(secrets(), one_by_one);
     assert_eq!(signer.calls(), ["ecdh"; 2]);
 }
 

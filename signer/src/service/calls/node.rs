@@ -5,7 +5,7 @@ use std::str::FromStr;
 use bitcoin::{
     ScriptBuf,
     hashes::{Hash, HashEngine, sha256, sha256d},
-    secp256k1::ecdsa::RecoverableSignature,
+    secp256k1::{PublicKey, ecdsa::RecoverableSignature},
 };
 use holdfast_proto::{
     error::Error,
@@ -13,6 +13,7 @@ use holdfast_proto::{
     lightning::parse,
     receipts::{SIGNED_AT_ONCE, digest},
     signer::v1,
+    signers::ECDHS_AT_ONCE,
 };
 use lightning_invoice::SignedRawBolt11Invoice;
 
@@ -149,6 +150,10 @@ impl<'a> Call<'a> {
 
     pub fn ecdh(&mut self, request: v1::EcdhRequest) -> Result<Parsed<'a, v1::EcdhResponse>, Error> {
         let signer = self.signer;
+        if request.more_points.len() >= ECDHS_AT_ONCE {
+            return Err(Error::misuse("more_points", format!("must be fewer than {ECDHS_AT_ONCE}")));
+        }
+        let more: Vec<_> = request.more_points.iter().map(|point| parse::public_key("more_points", point)).collect();
         let mut point = parse::public_key("point", &request.point)?;
         if let Some(tweak) = &request.tweak {
             // (key * tweak) * point is key * (point * tweak), and a token cannot multiply its key.
@@ -157,8 +162,14 @@ impl<'a> Call<'a> {
                 .map_err(|error| Error::misuse("tweak", error.to_string()))?;
         }
         Decision::None.then(move || {
-            let shared = signer.identity.ecdh(&point).map_err(from_custody)?;
-            Ok(v1::EcdhResponse { shared_secret: shared.to_vec() })
+            let secret =
+                |point: PublicKey| signer.identity.ecdh(&point).map(|shared| shared.to_vec()).map_err(from_custody);
+            // An invalid point gets an empty secret, so that it does not fail the others.
+            let more_secrets = more.into_iter().map(|point| point.map_or(Ok(Vec::new()), secret));
+            Ok(v1::EcdhResponse {
+                shared_secret: secret(point)?,
+                more_secrets: more_secrets.collect::<Result<_, _>>()?,
+            })
         })
     }
 

@@ -176,7 +176,8 @@ fn of_a_new_channel() -> Vec<Valid> {
 
 fn of_the_node(side: &Side, operator: &Operator) -> Vec<Valid> {
     let mark = side.core.mark().unwrap().unwrap();
-    let ecdh = v1::EcdhRequest { term: 1, point: side.point(0), tweak: Some(vec![3; 32]) };
+    let ecdh =
+        v1::EcdhRequest { term: 1, point: side.point(0), tweak: Some(vec![3; 32]), more_points: vec![side.point(1)] };
     let invoice = unsigned(invoice(Currency::Regtest, 3600, None));
     let genesis = serialize(&genesis_block(Network::Regtest));
     vec![

@@ -56,7 +56,7 @@ async fn the_certificate_identifies_the_caller_and_errors_keep_their_type() {
     let info = replica.get_node_info(v1::GetNodeInfoRequest {}).await.unwrap().into_inner();
     assert_eq!((info.network.as_str(), info.newest_term), ("regtest", 4));
 
-    let ecdh = |term| v1::EcdhRequest { term, point: info.node_id.clone(), tweak: None };
+    let ecdh = |term| v1::EcdhRequest { term, point: info.node_id.clone(), ..Default::default() };
     let error = |status: tonic::Status| Error::from(status);
     assert!(matches!(
         error(front.ecdh(ecdh(4)).await.unwrap_err()),
@@ -227,7 +227,7 @@ async fn p7_while_the_token_hangs_channels_still_move() {
     let mut hanging = JoinSet::new();
     for _ in 0..150 {
         let (mut replica, point) = (replica.clone(), point.clone());
-        hanging.spawn(async move { replica.ecdh(v1::EcdhRequest { term: 1, point, tweak: None }).await });
+        hanging.spawn(async move { replica.ecdh(v1::EcdhRequest { term: 1, point, ..Default::default() }).await });
     }
     let busy = async {
         while token.entered.load(Ordering::SeqCst) < 32 {

@@ -10,6 +10,7 @@ use bitcoin::secp256k1::{
     PublicKey,
     ecdsa::{RecoverableSignature, RecoveryId},
 };
+use holdfast_proto::signers::ECDHS_AT_ONCE;
 use lightning::{
     ln::msgs::UnsignedNodeAnnouncement,
     routing::gossip::{NodeAlias, NodeId},
@@ -202,7 +203,7 @@ fn p8_a_missing_term_is_not_a_first_start() {
 #[test]
 fn identity_each_call_is_open_only_to_those_it_is_meant_for() {
     let side = Side::new(1);
-    let ecdh = v1::EcdhRequest { term: 1, point: side.point(0), tweak: None };
+    let ecdh = v1::EcdhRequest { term: 1, point: side.point(0), ..Default::default() };
     side.core.ecdh(&side.caller, ecdh.clone()).unwrap();
     for role in [Role::Front, Role::Operator, Role::Signer] {
         assert_eq!(refused(side.core.ecdh(&caller(role), ecdh.clone())), "identity");
@@ -361,12 +362,31 @@ fn ecdh_with_a_tweak_is_ecdh_with_the_tweaked_key() {
     let tweak = bitcoin::secp256k1::Scalar::from_be_bytes([3; 32]).unwrap();
     let ask = |tweak: Option<Vec<u8>>| {
         let point = peer.public_key(secp()).serialize().to_vec();
-        side.core.ecdh(&side.caller, v1::EcdhRequest { term: 1, point, tweak }).unwrap().shared_secret
+        side.core
+            .ecdh(&side.caller, v1::EcdhRequest { term: 1, point, tweak, more_points: vec![] })
+            .unwrap()
+            .shared_secret
     };
     let node_id = PublicKey::from_slice(&side.core.status().node_id).unwrap();
     let from_peer = |node: PublicKey| bitcoin::secp256k1::ecdh::SharedSecret::new(&node, &peer).secret_bytes().to_vec();
     assert_eq!(ask(None), from_peer(node_id));
     assert_eq!(ask(Some(vec![3; 32])), from_peer(node_id.mul_tweak(secp(), &tweak).unwrap()));
+}
+
+#[test]
+fn each_further_point_of_an_ecdh_gets_its_own_answer() {
+    let side = Side::new(1);
+    let ask = |point: Vec<u8>, more_points: Vec<Vec<u8>>| {
+        side.core.ecdh(&side.caller, v1::EcdhRequest { term: 1, point, tweak: None, more_points })
+    };
+    let alone = |number| ask(side.point(number), vec![]).unwrap().shared_secret;
+    let together = ask(side.point(0), vec![side.point(1), vec![0; 33], side.point(2)]).unwrap();
+    assert_eq!(together.shared_secret, alone(0));
+    assert_eq!(together.more_secrets, [alone(1), vec![], alone(2)]);
+
+    let with_more = |count| ask(side.point(0), vec![side.point(1); count]);
+    with_more(ECDHS_AT_ONCE - 1).unwrap();
+    assert_eq!(misused(with_more(ECDHS_AT_ONCE)), "more_points");
 }
 
 /// Custody must never see an invalid point, because some tokens derive with whatever they are given.
@@ -387,7 +407,7 @@ fn ecdh_with_an_invalid_point_never_reaches_custody() {
         (good[..32].to_vec(), "too short"),
         (vec![], "nothing"),
     ] {
-        let request = v1::EcdhRequest { term: 1, point, tweak: None };
+        let request = v1::EcdhRequest { term: 1, point, ..Default::default() };
         assert_eq!(misused(side.core.ecdh(&side.caller, request)), "point", "{what}");
     }
 }

@@ -296,7 +296,7 @@ impl World {
         let progress = Some(v1::Progress { count: u64::MAX, next_receive_index: u32::MAX, next_change_index: 0 });
         ask!(self, keep_term, v1::KeepTermRequest { term, batch: 1, mark: bytes(), progress, ..Default::default() })
             .unwrap();
-        ask!(self, ecdh, v1::EcdhRequest { term, point, tweak: None }).unwrap();
+        ask!(self, ecdh, v1::EcdhRequest { term, point, ..Default::default() }).unwrap();
         let request =
             v1::GetChannelStateRequest { channel_keys_id: keys_id(), with_parameters: true, more_keys_ids: vec![] };
         ask!(self, get_channel_state, request).unwrap();

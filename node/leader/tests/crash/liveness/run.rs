@@ -235,7 +235,7 @@ impl<'a> Run<'a> {
         self.log.note(|| format!("{role:?} -> {:.600}", format!("{:?}", carried.message)));
         match carried.message.clone() {
             Some(Incoming::Channel(message)) => {
-                self.ours.handlers().foresee(peer.node.id, &message);
+                self.ours.handlers().foresee(peer.node.id, carried.message.as_slice());
                 self.ours.handlers().receive(peer.node.id, message);
             }
             Some(Incoming::Onion(message)) => self.ours.handlers().receive_onion(peer.node.id, &message),
