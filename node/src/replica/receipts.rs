@@ -33,6 +33,14 @@ struct Fetched {
     announced: BTreeSet<[u8; 32]>,
 }
 
+/// What the caller knows about the payments whose receipts it fetches.
+#[derive(Clone, Copy)]
+enum Known {
+    Nothing,
+    /// The database has them as succeeded, which is final.
+    Succeeded,
+}
+
 impl Receipts {
     pub fn new(replica: &Replica, term: u64) -> Self {
         let demanded_at = replica.receipts_demanded_at.clone();
@@ -54,10 +62,13 @@ impl Receipts {
             return Err(Error::misuse("payment_hashes", format!("must be at most {ASKED_AT_ONCE}")));
         }
         let hashes = request.payment_hashes.iter().map(|hash| parse::hash("payment_hashes", hash));
-        let hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
-        let Fetched { rows, awaited, .. } = self.fetch(node, hashes).await?;
+        let mut hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
+        let stored = self.store.receipts(&hashes).await?;
+        let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash.clone()).collect();
+        hashes.retain(|hash| !stored_hashes.contains(&hash[..]));
+        let Fetched { rows, awaited, .. } = self.fetch(node, &hashes, Known::Nothing).await?;
         let awaited_hashes = awaited.iter().map(hex::encode).collect();
-        let receipts = rows.into_iter().map(|row| v1::Receipt {
+        let receipts = stored.into_iter().chain(rows).map(|row| v1::Receipt {
             payment_hash: hex::encode(row.payment_hash),
             amount_msat: row.amount_msat,
             signature: hex::encode(row.signature),
@@ -65,20 +76,21 @@ impl Receipts {
         Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
     }
 
-    /// Reads the receipts of these payments, and asks the signers for those that are missing.
-    async fn fetch(&self, node: &LightningNode, mut hashes: Vec<[u8; 32]>) -> Result<Fetched, Error> {
-        let mut rows = self.store.receipts(&hashes).await?;
+    /// Asks the signers for the receipts of these payments, and stores them.
+    async fn fetch(&self, node: &LightningNode, hashes: &[[u8; 32]], known: Known) -> Result<Fetched, Error> {
+        let mut rows = Vec::new();
         let mut awaited = BTreeSet::new();
         let mut announced = BTreeSet::new();
-        let stored: BTreeSet<_> = rows.iter().map(|row| row.payment_hash.clone()).collect();
-        hashes.retain(|hash| !stored.contains(&hash[..]));
-        node.payments.receiving.receipts_are_due(&hashes).await;
+        node.payments.receiving.receipts_are_due(hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
             let received = Vec::from_iter(answer.receipts.iter().map(|it| it.payment_hash.clone()));
-            let unpaid = self.unpaid_invoices(received).await?;
+            let unpaid = match known {
+                Known::Nothing => self.unpaid_invoices(received).await?,
+                Known::Succeeded => BTreeSet::new(),
+            };
             let mut new = Vec::new();
             for receipt in answer.receipts {
                 if unpaid.contains(&receipt.payment_hash) {

@@ -4,13 +4,17 @@
 //! *announces* the payment once the signers have decided: it then gets both, above all that clients have seen. So a late
 //! receipt delays no other payment, and no cursor passes it. The list is in the database, and the next leader continues it.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use holdfast_leader::LightningNode;
 use holdfast_proto::{error::Error, receipts::SIGNED_AT_ONCE};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{super::RETRY, Fetched, Receipts};
+use super::{super::RETRY, Fetched, Known, Receipts};
 
 /// The node stops waiting for receipts when no gateway has demanded them for this long.
 const DEMAND_LASTS: Duration = Duration::from_secs(24 * 3600);
@@ -44,9 +48,11 @@ impl Receipts {
                 self.store.end_receipt_demand(self.term).await?;
                 self.demanded_at.send_modify(|at| _ = at.take_if(|at| has_lapsed(at)));
             }
-            let due = schedule.take_due(self.store.awaited_receipts().await?, Instant::now());
+            let awaited = self.store.awaited_receipts().await?;
+            let stored: HashSet<_> = awaited.iter().filter(|it| it.is_stored).map(|it| it.payment_hash).collect();
+            let due = schedule.take_due(awaited.iter().map(|it| it.payment_hash).collect(), Instant::now());
             if !due.is_empty() {
-                schedule.forget(&self.announce_decided(node, due).await?);
+                schedule.forget(&self.announce_decided(node, due, &stored).await?);
             }
             *has_warned = false;
             let _ = timeout_at(schedule.next_due(), deposits.changed()).await;
@@ -54,11 +60,17 @@ impl Receipts {
         Ok(())
     }
 
-    /// Returns the payments that are announced now.
+    /// Returns the payments that are announced now. The database has the receipts of those in `stored` already.
     ///
     /// A payment that will get no receipt is announced too. The gateways then raise an alarm, and other clients see it.
-    async fn announce_decided(&self, node: &LightningNode, mut hashes: Vec<[u8; 32]>) -> Result<Vec<[u8; 32]>, Error> {
-        let Fetched { awaited, announced, .. } = self.fetch(node, hashes.clone()).await?;
+    async fn announce_decided(
+        &self,
+        node: &LightningNode,
+        mut hashes: Vec<[u8; 32]>,
+        stored: &HashSet<[u8; 32]>,
+    ) -> Result<Vec<[u8; 32]>, Error> {
+        let missing: Vec<_> = hashes.iter().copied().filter(|hash| !stored.contains(hash)).collect();
+        let Fetched { awaited, announced, .. } = self.fetch(node, &missing, Known::Succeeded).await?;
         hashes.retain(|hash| !awaited.contains(&hash[..]));
         let others: Vec<_> = hashes.iter().copied().filter(|hash| !announced.contains(hash)).collect();
         if !others.is_empty() {
@@ -106,8 +118,6 @@ impl Schedule {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::HashSet;
-
     use super::*;
 
     #[test]

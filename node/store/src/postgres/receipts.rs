@@ -12,6 +12,14 @@ pub struct ReceiptRow {
     pub signature: Vec<u8>,
 }
 
+/// An inbound payment that has succeeded, and is not announced yet.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AwaitedReceipt {
+    pub payment_hash: [u8; 32],
+    /// Whether the database has the receipt already. A client can fetch one while the node may announce nothing.
+    pub is_stored: bool,
+}
+
 const READ: &str = "SELECT payment_hash, amount_msat, signature FROM holdfast.receipts WHERE payment_hash = ANY($1)";
 
 // The term is not locked: a receipt that races with a takeover is true all the same.
@@ -72,9 +80,14 @@ impl PgReader {
         Ok(!self.lookup(sql, &[&&hash[..]], |_| Ok(())).await?.is_empty())
     }
 
-    /// Returns the hashes of the payments that are not announced yet, oldest first.
-    pub async fn awaited_receipts(&self) -> Result<Vec<[u8; 32]>, ReadError> {
-        let sql = "SELECT payment_id FROM holdfast.awaited_receipts ORDER BY since";
-        self.lookup(sql, &[], |row| array(row.try_get(0)?)).await
+    /// Returns the payments that are not announced yet, oldest first.
+    pub async fn awaited_receipts(&self) -> Result<Vec<AwaitedReceipt>, ReadError> {
+        // A join or an `EXISTS` could get a plan that hashes all receipts.
+        let sql = "SELECT payment_id, (SELECT true FROM holdfast.receipts WHERE payment_hash = payment_id) IS NOT NULL
+            FROM holdfast.awaited_receipts ORDER BY since";
+        self.lookup(sql, &[], |row| {
+            Ok(AwaitedReceipt { payment_hash: array(row.try_get(0)?)?, is_stored: row.try_get(1)? })
+        })
+        .await
     }
 }

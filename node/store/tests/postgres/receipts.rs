@@ -1,7 +1,7 @@
 //! While a gateway demands receipts, a payment gets its index and its event when the leader announces it.
 
 use holdfast_model::{Direction, Effect, PaymentFilter, PaymentOrder, PaymentStatus, Store};
-use holdfast_store::postgres::{PgReader, PgStore};
+use holdfast_store::postgres::{AwaitedReceipt, PgReader, PgStore, ReceiptRow};
 
 use crate::{
     events::batch,
@@ -12,6 +12,14 @@ use crate::{
 async fn receive(store: &PgStore, status: PaymentStatus, hashes: &[u8]) {
     let effects = hashes.iter().map(|hash| Effect::Payment(payment(*hash, Direction::Inbound, status)));
     store.commit(&batch(effects)).await.unwrap();
+}
+
+fn receipt(hash: u8) -> ReceiptRow {
+    ReceiptRow { payment_hash: vec![hash; 32], amount_msat: 1000, signature: vec![hash; 64] }
+}
+
+fn awaited(hash: u8, is_stored: bool) -> AwaitedReceipt {
+    AwaitedReceipt { payment_hash: [hash; 32], is_stored }
 }
 
 /// A client that resumes both the list and the events where it has left them.
@@ -63,7 +71,9 @@ async fn a_client_sees_each_payment_once_through_the_demand_a_takeover_and_a_rol
     let _second = lead(&server.config(), "second").await;
     assert!(!reader.keep_receipts(1, &[], &[[2; 32]]).await.unwrap());
     reader.end_receipt_demand(1).await.unwrap();
-    assert_eq!(reader.awaited_receipts().await.unwrap(), [[2; 32], [4; 32]]);
+    assert_eq!(reader.awaited_receipts().await.unwrap(), [awaited(2, false), awaited(4, false)]);
+    reader.keep_receipts(2, &[receipt(2)], &[]).await.unwrap();
+    assert_eq!(reader.awaited_receipts().await.unwrap(), [awaited(2, true), awaited(4, false)]);
     reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
     assert_eq!(client.news(&reader).await, [2]);
 
