@@ -191,6 +191,14 @@ impl Deposit {
     pub const WATCHED_BLOCKS: u32 = 288;
 }
 
+/// The signers' confirmation that a payment is irrevocably ours.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Receipt {
+    pub payment_hash: [u8; 32],
+    pub amount_msat: u64,
+    pub signature: [u8; 64],
+}
+
 /// A change to rows that people query. The store writes it in the same transaction as the channel state, and writing it
 /// twice is the same as once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,6 +206,12 @@ impl Deposit {
 pub enum Effect {
     Payment(PaymentChange),
     PaymentPart(PaymentPart),
+    /// Stores receipts, and gives the awaited payments among `announced` their settle sequence and their event. The store
+    /// may write this ahead of the batch's changes to payments, so it may miss a payment that succeeds in the same batch.
+    Receipts {
+        receipts: Vec<Receipt>,
+        announced: Vec<[u8; 32]>,
+    },
     /// A client's idempotency key. The store refuses a batch that uses a key for a second request.
     PaymentKey {
         key: String,

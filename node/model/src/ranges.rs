@@ -15,6 +15,10 @@ pub fn storable(effect: &Effect) -> Result<(), String> {
             fit("amount in msat", [part.amount_msat, part.fee_msat])?;
             fit("hold time", part.held_ms)
         }
+        Effect::Receipts { receipts, .. } if receipts.iter().any(|receipt| receipt.amount_msat == 0) => {
+            Err("the amount of a receipt must not be 0".into())
+        }
+        Effect::Receipts { receipts, .. } => fit("amount in msat", receipts.iter().map(|receipt| receipt.amount_msat)),
         Effect::OfferCreated { expires_at_s: Some(at_s), .. } if *at_s > LAST_SECOND => {
             Err(format!("expiry {at_s} is after the year 9999"))
         }
@@ -53,6 +57,11 @@ mod tests {
     use super::*;
     use crate::batch::*;
 
+    fn receipt(amount_msat: u64) -> Effect {
+        let receipt = Receipt { payment_hash: [1; 32], amount_msat, signature: [2; 64] };
+        Effect::Receipts { receipts: vec![receipt], announced: vec![] }
+    }
+
     /// One effect for each number that an effect can contain.
     fn effects_with(number: u64) -> Vec<Effect> {
         let (id, direction) = ([1; 32], Direction::Outbound);
@@ -90,6 +99,7 @@ mod tests {
             part(0, number, 0, 0),
             part(0, 0, number, 0),
             part(0, 0, 0, number),
+            receipt(number),
             forward(Some(number), None),
             forward(None, Some(number)),
             Effect::OfferCreated {
@@ -110,6 +120,11 @@ mod tests {
                 confirmations: 0,
             }),
         ]
+    }
+
+    #[test]
+    fn a_receipt_must_have_an_amount() {
+        assert!(storable(&receipt(0)).is_err());
     }
 
     #[test]

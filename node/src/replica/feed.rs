@@ -111,7 +111,8 @@ impl<S: Store> Store for Waking<S> {
         let has = |fits: fn(&PaymentChange) -> bool| {
             batch.effects.iter().any(|effect| matches!(effect, Effect::Payment(change) if fits(change)))
         };
-        if has(|change| change.status != PaymentStatus::Pending) {
+        let has_receipts = batch.effects.iter().any(|effect| matches!(effect, Effect::Receipts { .. }));
+        if has_receipts || has(|change| change.status != PaymentStatus::Pending) {
             self.urgent.send_replace(());
         }
         if has(|change| change.direction == Direction::Inbound && change.status == PaymentStatus::Succeeded) {

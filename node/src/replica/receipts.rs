@@ -4,16 +4,16 @@ mod collect;
 
 use std::{collections::BTreeSet, sync::Arc};
 
-use holdfast_api::EventSource;
 use holdfast_leader::LightningNode;
-use holdfast_model::{Direction, PaymentKind, PaymentStatus};
+use holdfast_model::{Direction, PaymentKind, PaymentStatus, Receipt};
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
     receipts::{ASKED_AT_ONCE, SIGNED_AT_ONCE},
+    signer,
 };
 use holdfast_requests::calls::parse;
-use holdfast_store::postgres::{PgReader, ReceiptRow};
+use holdfast_store::postgres::PgReader;
 use tokio::{sync::watch, task::spawn_blocking, time::Instant};
 
 use super::{Replica, feed::Feed};
@@ -26,10 +26,10 @@ pub(super) struct Receipts {
 }
 
 struct Fetched {
-    rows: Vec<ReceiptRow>,
+    rows: Vec<Receipt>,
     /// These payments may still get a receipt.
     awaited: BTreeSet<Vec<u8>>,
-    /// These payments have just been announced, in the statement that stored their receipt.
+    /// These payments have just been announced, in the commit that stored their receipt.
     announced: BTreeSet<[u8; 32]>,
 }
 
@@ -64,71 +64,58 @@ impl Receipts {
         let hashes = request.payment_hashes.iter().map(|hash| parse::hash("payment_hashes", hash));
         let mut hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
         let stored = self.store.receipts(&hashes).await?;
-        let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash.clone()).collect();
-        hashes.retain(|hash| !stored_hashes.contains(&hash[..]));
+        let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash).collect();
+        hashes.retain(|hash| !stored_hashes.contains(hash));
         let Fetched { rows, awaited, .. } = self.fetch(node, &hashes, Known::Nothing).await?;
         let awaited_hashes = awaited.iter().map(hex::encode).collect();
         let receipts = stored.into_iter().chain(rows).map(|row| v1::Receipt {
             payment_hash: hex::encode(row.payment_hash),
-            amount_msat: row.amount_msat,
+            amount_msat: signed(row.amount_msat),
             signature: hex::encode(row.signature),
         });
         Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
     }
 
-    /// Asks the signers for the receipts of these payments, and stores them.
+    /// Asks the signers for the receipts of these payments, and returns when they are committed.
     async fn fetch(&self, node: &LightningNode, hashes: &[[u8; 32]], known: Known) -> Result<Fetched, Error> {
         let mut rows = Vec::new();
         let mut awaited = BTreeSet::new();
         let mut announced = BTreeSet::new();
+        let mut last_commit = None;
         node.payments.receiving.receipts_are_due(hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
-            let received = Vec::from_iter(answer.receipts.iter().map(|it| it.payment_hash.clone()));
+            let received = answer.receipts.into_iter().map(parse_receipt).collect::<Result<Vec<_>, _>>()?;
             let unpaid = match known {
-                Known::Nothing => self.unpaid_invoices(received).await?,
+                Known::Nothing => self.unpaid_invoices(&received).await?,
                 Known::Succeeded => BTreeSet::new(),
             };
-            let mut new = Vec::new();
-            for receipt in answer.receipts {
-                if unpaid.contains(&receipt.payment_hash) {
-                    awaited.insert(receipt.payment_hash);
-                } else {
-                    new.push(ReceiptRow {
-                        payment_hash: receipt.payment_hash,
-                        amount_msat: signed(receipt.amount_msat),
-                        signature: receipt.signature,
-                    });
-                }
-            }
+            let new = Vec::from_iter(received.into_iter().filter(|receipt| !unpaid.contains(&receipt.payment_hash)));
             if !new.is_empty() {
                 // The caller shows these payments as paid now, so they need their settle sequence.
-                let paid: Vec<[u8; 32]> = new.iter().filter_map(|row| row.payment_hash[..].try_into().ok()).collect();
-                let paid = if node.restore().admit().is_ok() { &paid[..] } else { &[] };
-                self.keep(&new, paid).await?;
+                let paid: Vec<_> = match node.restore().admit() {
+                    Ok(()) => new.iter().map(|receipt| receipt.payment_hash).collect(),
+                    Err(_) => Vec::new(),
+                };
                 announced.extend(paid.iter().copied());
+                rows.extend(new.iter().cloned());
+                last_commit = Some(node.keep_receipts(new, paid)?);
             }
-            rows.extend(new);
+            awaited.extend(unpaid.into_iter().map(Vec::from));
             awaited.extend(answer.awaited_hashes);
+        }
+        if let Some(commit) = last_commit {
+            commit.await;
         }
         Ok(Fetched { rows, awaited, announced })
     }
 
-    async fn keep(&self, receipts: &[ReceiptRow], announced: &[[u8; 32]]) -> Result<(), Error> {
-        if !self.store.keep_receipts(self.term, receipts, announced).await? {
-            return Err(Error::unavailable("this replica no longer leads"));
-        }
-        self.feed.urgent().send_replace(());
-        Ok(())
-    }
-
     /// The signers give an internal payment its receipt before the node books it. If the booking then fails, the payer
     /// is not charged, so the payee must not see the receipt.
-    async fn unpaid_invoices(&self, hashes: Vec<Vec<u8>>) -> Result<BTreeSet<Vec<u8>>, Error> {
-        let hashes = hashes.into_iter().map(<[u8; 32]>::try_from).collect::<Result<Vec<_>, _>>();
-        let hashes = hashes.map_err(|_| Error::Internal("the hash in a receipt must be 32 bytes".into()))?;
+    async fn unpaid_invoices(&self, receipts: &[Receipt]) -> Result<BTreeSet<[u8; 32]>, Error> {
+        let hashes: Vec<_> = receipts.iter().map(|receipt| receipt.payment_hash).collect();
         if hashes.is_empty() {
             return Ok(BTreeSet::new());
         }
@@ -136,6 +123,15 @@ impl Receipts {
         rows.retain(|row| {
             row.kind == PaymentKind::Bolt11 && matches!(row.status, PaymentStatus::Pending | PaymentStatus::Failed)
         });
-        Ok(rows.iter().map(|row| row.payment_id.to_vec()).collect())
+        Ok(rows.iter().map(|row| row.payment_id).collect())
     }
+}
+
+fn parse_receipt(receipt: signer::v1::Receipt) -> Result<Receipt, Error> {
+    let wrong = |what: &str| Error::Internal(format!("in a receipt, {what}"));
+    Ok(Receipt {
+        payment_hash: receipt.payment_hash.try_into().map_err(|_| wrong("the hash must be 32 bytes"))?,
+        amount_msat: receipt.amount_msat,
+        signature: receipt.signature.try_into().map_err(|_| wrong("the signature must be 64 bytes"))?,
+    })
 }

@@ -131,6 +131,8 @@ BEGIN
             WHEN 'payment' THEN id = ANY (ids) OR e->>'kind' = 'offer'
             WHEN 'payment-key' THEN false
             WHEN 'payment-part' THEN false
+            -- Receipts may overtake the round: the leader announces a payment again for as long as it is awaited.
+            WHEN 'receipts' THEN false
             ELSE true END;
         IF ids IS NOT NULL AND (is_barrier OR cardinality(ids) = longest_round) THEN
             PERFORM holdfast.apply_round(changes, keys, parts);
@@ -168,6 +170,8 @@ BEGIN
     WHEN 'payment', 'payment-key', 'payment-part' THEN
         -- A batch that waits while this file is installed goes on in the commit_batch of 0.8, which brings each effect here.
         PERFORM holdfast.apply_effects(jsonb_build_array(e));
+    WHEN 'receipts' THEN
+        PERFORM holdfast.apply_receipts(e);
     WHEN 'key-released' THEN
         DELETE FROM holdfast.payment_keys WHERE key = e->>'key';
     WHEN 'offer-created' THEN

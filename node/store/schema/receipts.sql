@@ -24,19 +24,13 @@ CREATE OR REPLACE TRIGGER number_settlement BEFORE INSERT OR UPDATE OF status ON
     FOR EACH ROW WHEN (NEW.direction = 'inbound' AND NEW.status = 'succeeded' AND NEW.settle_sequence IS NULL)
     EXECUTE FUNCTION holdfast.number_settlement();
 
-CREATE OR REPLACE FUNCTION holdfast.announce_payments(p_term bigint, p_ids bytea[]) RETURNS void
+CREATE OR REPLACE FUNCTION holdfast.announce_awaited(p_ids bytea[]) RETURNS void
 LANGUAGE plpgsql SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
 DECLARE
     ids bytea[];
     -- The settle sequence of each id. A join instead could keep a plan that reads all payments.
     numbers jsonb;
 BEGIN
-    IF NOT EXISTS (SELECT FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids)) THEN
-        RETURN;
-    END IF;
-    IF holdfast.lock_out_batches() <> p_term THEN
-        RETURN;
-    END IF;
     WITH due AS (DELETE FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids) RETURNING *)
     SELECT array_agg(payment_id), jsonb_object_agg(encode(payment_id, 'hex'), number) INTO ids, numbers
     FROM (SELECT payment_id, nextval('holdfast.settle_sequence') AS number FROM due ORDER BY since) AS numbered;
@@ -47,7 +41,29 @@ BEGIN
     SELECT 'payment', 'succeeded', holdfast.payment_subject(payment) FROM announced ORDER BY (payment).settle_sequence;
 END
 $$;
-COMMENT ON FUNCTION holdfast.announce_payments IS 'Gives those of these payments that are awaited their settle sequence and their event, if p_term is the newest term.';
+COMMENT ON FUNCTION holdfast.announce_awaited IS 'Gives those of these payments that are awaited their settle sequence and their event. The caller holds the locks of a batch.';
+
+CREATE OR REPLACE FUNCTION holdfast.apply_receipts(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO holdfast.receipts SELECT * FROM jsonb_populate_recordset(NULL::holdfast.receipts, e->'receipts')
+    ON CONFLICT DO NOTHING;
+    PERFORM holdfast.announce_awaited(ARRAY(SELECT jsonb_array_elements_text(e->'announced')::bytea));
+END
+$$;
+
+-- A leader of 0.8 calls this too.
+CREATE OR REPLACE FUNCTION holdfast.announce_payments(p_term bigint, p_ids bytea[]) RETURNS void
+LANGUAGE plpgsql SET enable_seqscan = off SET plan_cache_mode = force_generic_plan AS $$
+BEGIN
+    IF NOT EXISTS (SELECT FROM holdfast.awaited_receipts WHERE payment_id = ANY (p_ids)) THEN
+        RETURN;
+    END IF;
+    IF holdfast.lock_out_batches() = p_term THEN
+        PERFORM holdfast.announce_awaited(p_ids);
+    END IF;
+END
+$$;
+COMMENT ON FUNCTION holdfast.announce_payments IS 'Announces payments between two batches, if p_term is the newest term.';
 
 CREATE OR REPLACE FUNCTION holdfast.end_receipt_demand(p_term bigint) RETURNS void LANGUAGE plpgsql AS $$
 BEGIN

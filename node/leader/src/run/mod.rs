@@ -30,7 +30,7 @@ use holdfast_lightning::{
     ledger::Ledger,
     peers::{Peers, dialer::Dialer, fronts::FrontControl},
 };
-use holdfast_model::KvKey;
+use holdfast_model::{Effect, KvKey, Receipt, storable};
 use holdfast_onchain::Onchain;
 use holdfast_payments::{Payments, forwarding::slots::SlotUsage, routes::Routes};
 use holdfast_proto::{
@@ -162,6 +162,24 @@ impl LightningNode {
             kv.delete(WAITING_ORDERS, &ended);
         }
         ids.iter().for_each(|new| kv.put(WAITING_ORDERS, new, vec![]));
+    }
+
+    /// Adds receipts, and the announcement of payments, to the next commit. The future completes when that is durable.
+    ///
+    /// This does not end the pause of `commits.interval_ms`, or every payment to us would.
+    pub fn keep_receipts(
+        &self,
+        receipts: Vec<Receipt>,
+        announced: Vec<[u8; 32]>,
+    ) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
+        let effect = Effect::Receipts { receipts, announced };
+        storable(&effect).map_err(Error::Internal)?;
+        let queue = self.calls.queue().clone();
+        queue.stateless_effect(effect);
+        let commit = queue.next_commit();
+        // If a commit has just taken the effect, nothing else may request the next one.
+        queue.wake();
+        Ok(async move { queue.durable(commit).await })
     }
 
     /// Stores the newest mark of the signers' guard with the next commit, for the next leader.

@@ -74,7 +74,7 @@ impl Receipts {
         hashes.retain(|hash| !awaited.contains(&hash[..]));
         let others: Vec<_> = hashes.iter().copied().filter(|hash| !announced.contains(hash)).collect();
         if !others.is_empty() {
-            self.keep(&[], &others).await?;
+            node.keep_receipts(Vec::new(), others)?.await;
         }
         Ok(hashes)
     }

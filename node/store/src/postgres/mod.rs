@@ -55,7 +55,7 @@ pub use imported::PageOutcome;
 pub use migrate::migrate;
 pub use presence::{Presence, PresenceRow};
 pub use read::{ChannelHistory, LeaderRow, LeadershipView, PgReader, Reach, TakeoverRow};
-pub use receipts::{AwaitedReceipt, ReceiptRow};
+pub use receipts::AwaitedReceipt;
 pub use revoked::damaged_histories;
 pub use servers::ServerFacts;
 

@@ -410,19 +410,6 @@ impl PgReader {
         self.ask(&self.main, write).await?.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
-    /// Like [`Self::write`], for a frequent statement, which stays prepared.
-    pub(super) async fn write_prepared(
-        &self,
-        sql: &str,
-        params: &[&(dyn ToSql + Sync)],
-    ) -> Result<Vec<Row>, ReadError> {
-        self.ask(&self.main, |on| async move {
-            on.check_sequences().await?;
-            on.lookups.query(&on.session.client, sql, params).await
-        })
-        .await
-    }
-
     /// The payloads that `channel` has carried since the last call. A reader listens to only one channel, from the first
     /// call on each connection to a primary.
     pub(super) async fn notifications(&self, channel: &str) -> Result<Vec<String>, ReadError> {

@@ -1,16 +1,9 @@
-//! The signers' receipts, and the payments that wait for one. No channel depends on them, so they are written beside
-//! the batches.
+//! The signers' receipts, and the payments that wait for one. A batch stores receipts and announces their payments.
 
-use holdfast_model::{ReadError, to_bigint};
+use holdfast_model::{ReadError, Receipt, to_bigint};
 
+use super::from_bigint;
 use super::read::{PgReader, array};
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReceiptRow {
-    pub payment_hash: Vec<u8>,
-    pub amount_msat: i64,
-    pub signature: Vec<u8>,
-}
 
 /// An inbound payment that has succeeded, and is not announced yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,12 +15,6 @@ pub struct AwaitedReceipt {
 
 const READ: &str = "SELECT payment_hash, amount_msat, signature FROM holdfast.receipts WHERE payment_hash = ANY($1)";
 
-// The term is not locked: a receipt that races with a takeover is true all the same.
-const KEEP: &str = "WITH fence AS (SELECT FROM holdfast.leadership WHERE term = $1), kept AS (
-        INSERT INTO holdfast.receipts (payment_hash, amount_msat, signature)
-        SELECT r.* FROM fence, unnest($2::bytea[], $3::bigint[], $4::bytea[]) AS r ON CONFLICT DO NOTHING)
-    SELECT holdfast.announce_payments($1, $5) FROM fence";
-
 // The term is locked, because the next leader may be too old to collect receipts.
 const DEMAND: &str = "WITH demanded AS (
         INSERT INTO holdfast.receipt_demand SELECT true FROM holdfast.leadership
@@ -35,27 +22,16 @@ const DEMAND: &str = "WITH demanded AS (
     SELECT count(*) FROM holdfast.awaited_receipts WHERE since < now() - interval '3 seconds'";
 
 impl PgReader {
-    pub async fn receipts(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<ReceiptRow>, ReadError> {
+    pub async fn receipts(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<Receipt>, ReadError> {
         let asked: Vec<&[u8]> = payment_hashes.iter().map(<[u8; 32]>::as_slice).collect();
         self.lookup(READ, &[&asked], |row| {
-            Ok(ReceiptRow { payment_hash: row.try_get(0)?, amount_msat: row.try_get(1)?, signature: row.try_get(2)? })
+            Ok(Receipt {
+                payment_hash: array(row.try_get(0)?)?,
+                amount_msat: from_bigint(row.try_get(1)?),
+                signature: array(row.try_get(2)?)?,
+            })
         })
         .await
-    }
-
-    /// Stores receipts, and gives the awaited payments among `announced` their settle sequence and their event.
-    /// Returns false, and stores nothing, if `term` is not the newest.
-    pub async fn keep_receipts(
-        &self,
-        term: u64,
-        rows: &[ReceiptRow],
-        announced: &[[u8; 32]],
-    ) -> Result<bool, ReadError> {
-        let term = to_bigint("term", term).map_err(ReadError::Broken)?;
-        let (hashes, amounts, signatures): (Vec<_>, Vec<_>, Vec<_>) =
-            rows.iter().map(|row| (&row.payment_hash[..], row.amount_msat, &row.signature[..])).collect();
-        let announced: Vec<&[u8]> = announced.iter().map(<[u8; 32]>::as_slice).collect();
-        Ok(!self.write_prepared(KEEP, &[&term, &hashes, &amounts, &signatures, &announced]).await?.is_empty())
     }
 
     /// Makes new inbound payments wait until they are announced. Returns how many have waited for longer than usual.

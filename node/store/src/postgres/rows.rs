@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use holdfast_model::{
     Batch, Deposit, DepositStanding, Direction, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite, PaymentChange,
-    PaymentKind, PaymentPart, PaymentStatus, storable, to_bigint,
+    PaymentKind, PaymentPart, PaymentStatus, Receipt, storable, to_bigint,
 };
 use holdfast_proto::node::Word;
 use serde_json::{Value, json};
@@ -108,6 +108,11 @@ fn effect(effect: &Effect) -> Value {
     match effect {
         Effect::Payment(change) => payment(change),
         Effect::PaymentPart(part) => payment_part(part),
+        Effect::Receipts { receipts, announced } => json!({
+            "effect": "receipts",
+            "receipts": Vec::from_iter(receipts.iter().map(receipt)),
+            "announced": Vec::from_iter(announced.iter().map(|hash| bytea(hash))),
+        }),
         Effect::PaymentKey { key, request, payment_id } => json!({
             "effect": "payment-key",
             "key": key,
@@ -237,6 +242,14 @@ fn payment_part(part: &PaymentPart) -> Value {
         "held_ms": part.held_ms,
         "failure": part.failure.as_deref().map(text),
         "failed_channel": part.failed_channel,
+    })
+}
+
+fn receipt(receipt: &Receipt) -> Value {
+    json!({
+        "payment_hash": bytea(&receipt.payment_hash),
+        "amount_msat": receipt.amount_msat,
+        "signature": bytea(&receipt.signature),
     })
 }
 

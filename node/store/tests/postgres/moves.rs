@@ -114,7 +114,7 @@ async fn every_sequence_in_the_catalogue_continues_after_a_reset() {
     }
 
     // The writes beside the batches check the sequences too.
-    let write = async || PgReader::of_primary(config.clone()).keep_receipts(1, &[], &[]).await.unwrap();
+    let write = async || PgReader::of_primary(config.clone()).end_receipt_demand(1).await.unwrap();
     write().await;
     for (sequence, unused) in sequences.iter().zip(&unused) {
         assert_eq!(next(&admin, sequence).await, unused + 1, "{sequence} has moved without need");

@@ -1,7 +1,7 @@
 //! While a gateway demands receipts, a payment gets its index and its event when the leader announces it.
 
-use holdfast_model::{Direction, Effect, PaymentFilter, PaymentOrder, PaymentStatus, Store};
-use holdfast_store::postgres::{AwaitedReceipt, PgReader, PgStore, ReceiptRow};
+use holdfast_model::{Direction, Effect, PaymentFilter, PaymentOrder, PaymentStatus, Receipt, Store};
+use holdfast_store::postgres::{AwaitedReceipt, PgReader, PgStore};
 
 use crate::{
     events::batch,
@@ -14,8 +14,15 @@ async fn receive(store: &PgStore, status: PaymentStatus, hashes: &[u8]) {
     store.commit(&batch(effects)).await.unwrap();
 }
 
-fn receipt(hash: u8) -> ReceiptRow {
-    ReceiptRow { payment_hash: vec![hash; 32], amount_msat: 1000, signature: vec![hash; 64] }
+fn receipt(hash: u8) -> Receipt {
+    Receipt { payment_hash: [hash; 32], amount_msat: 1000, signature: [hash; 64] }
+}
+
+fn keep(stored: &[u8], announced: &[u8]) -> Effect {
+    Effect::Receipts {
+        receipts: stored.iter().copied().map(receipt).collect(),
+        announced: announced.iter().map(|hash| [*hash; 32]).collect(),
+    }
 }
 
 fn awaited(hash: u8, is_stored: bool) -> AwaitedReceipt {
@@ -63,23 +70,45 @@ async fn a_client_sees_each_payment_once_through_the_demand_a_takeover_and_a_rol
     for _ in 0..2 {
         reader.demand_receipts(1).await.unwrap();
         receive(&store, PaymentStatus::Succeeded, &[1, 2, 3, 4]).await;
-        assert!(reader.keep_receipts(1, &[], &[[1; 32], [3; 32], [5; 32]]).await.unwrap());
+        store.commit(&batch([keep(&[1, 3], &[1, 3, 5])])).await.unwrap();
     }
     assert_eq!(client.news(&reader).await, [3]);
 
     first.release().await;
     let _second = lead(&server.config(), "second").await;
-    assert!(!reader.keep_receipts(1, &[], &[[2; 32]]).await.unwrap());
+    assert!(store.commit(&batch([keep(&[2], &[2])])).await.is_err());
+    let store = PgStore::open(&server.config(), 2, NODE).await.unwrap();
     reader.end_receipt_demand(1).await.unwrap();
     assert_eq!(reader.awaited_receipts().await.unwrap(), [awaited(2, false), awaited(4, false)]);
-    reader.keep_receipts(2, &[receipt(2)], &[]).await.unwrap();
+    store.commit(&batch([keep(&[2], &[])])).await.unwrap();
     assert_eq!(reader.awaited_receipts().await.unwrap(), [awaited(2, true), awaited(4, false)]);
-    reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
+    store.commit(&batch([keep(&[], &[2])])).await.unwrap();
     assert_eq!(client.news(&reader).await, [2]);
 
     reader.end_receipt_demand(2).await.unwrap();
-    receive(&PgStore::open(&server.config(), 2, NODE).await.unwrap(), PaymentStatus::Succeeded, &[5]).await;
+    receive(&store, PaymentStatus::Succeeded, &[5]).await;
     assert_eq!(client.news(&reader).await, [4, 5]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn receipts_share_a_batch_and_a_payment_that_they_overtake_stays_awaited() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let reader = PgReader::of_primary(server.config());
+    let mut client = Client::default();
+    reader.demand_receipts(1).await.unwrap();
+    receive(&store, PaymentStatus::Succeeded, &[1]).await;
+
+    // The collector and a gateway may fetch the same receipt at once.
+    let paid = |hash| Effect::Payment(payment(hash, Direction::Inbound, PaymentStatus::Succeeded));
+    store.commit(&batch([paid(2), keep(&[1, 2], &[1, 2]), paid(3), keep(&[1], &[1])])).await.unwrap();
+    assert_eq!(client.news(&reader).await, [1]);
+    assert_eq!(reader.receipts(&[[1; 32], [3; 32]]).await.unwrap(), [receipt(1)]);
+    let left = reader.awaited_receipts().await.unwrap();
+    assert!(left.len() == 2 && left.contains(&awaited(2, true)) && left.contains(&awaited(3, false)), "{left:?}");
+
+    store.commit(&batch([keep(&[], &[2])])).await.unwrap();
+    assert_eq!(client.news(&reader).await, [2]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -101,7 +130,8 @@ async fn no_batch_overtakes_an_announcement_and_a_lost_one_keeps_its_number() {
     });
     first.release().await;
     let _second = lead(&server.config(), "second").await;
-    reader.keep_receipts(2, &[], &[[2; 32]]).await.unwrap();
+    let store = PgStore::open(&server.config(), 2, NODE).await.unwrap();
+    store.commit(&batch([keep(&[], &[2])])).await.unwrap();
     assert_eq!(Client { index: 1, cursor: 0 }.news(&reader).await, [2]);
 }
 

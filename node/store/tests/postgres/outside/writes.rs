@@ -3,7 +3,7 @@
 use bitcoin::{BlockHash, OutPoint, Txid, hashes::Hash};
 use holdfast_model::{
     Account, Deposit, DepositStanding, Direction, Effect, EntryKind, KvKey, KvWrite, LedgerEntry, PartHop,
-    PaymentChange, PaymentKind, PaymentPart, PaymentStatus, SettledTransaction, TransactionPlace,
+    PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, SettledTransaction, TransactionPlace,
 };
 use serde_json::json;
 
@@ -21,7 +21,15 @@ impl Values {
         match last {
             Effect::CommitsLost => Effect::Payment(self.payment()),
             Effect::Payment(_) => Effect::PaymentPart(self.part()),
-            Effect::PaymentPart(_) => {
+            Effect::PaymentPart(_) => Effect::Receipts {
+                receipts: Vec::from_iter(self.maybe(|it| Receipt {
+                    payment_hash: it.id(),
+                    amount_msat: it.msat(),
+                    signature: [1; 64],
+                })),
+                announced: Vec::from_iter(self.maybe(Self::id)),
+            },
+            Effect::Receipts { .. } => {
                 Effect::PaymentKey { key: self.key(), request: self.fresh_id(), payment_id: self.id() }
             }
             Effect::PaymentKey { key, .. } => {
