@@ -29,6 +29,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 /// Between two fences. Within these bounds, readers cause commits for a tenth of the time.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Readers may owe this much of their pauses, so a few lists in a row do not wait.
+const OWED: Duration = Duration::from_secs(1);
 /// A webhook needs a fence for each failure, and must keep up. So each failure lets this many fences skip the pause.
 const CREDIT_PER_FAILURE: u32 = 4;
 const MOST_CREDIT: u32 = 4000;
@@ -43,9 +45,25 @@ pub enum Spending {
 #[derive(Default)]
 pub(super) struct Fence {
     roll: watch::Sender<Roll>,
-    /// The last fence that is durable, and when the next may begin. All readers that wait for it share one.
-    last: Mutex<(Moment, Option<Instant>)>,
+    /// The last fence that is durable. All readers that wait for the next one share it.
+    last: Mutex<(Moment, Pauses)>,
     credit: AtomicU32,
+}
+
+/// When the pauses for all fences so far would be over.
+#[derive(Clone, Copy, Default)]
+struct Pauses(Option<Instant>);
+
+impl Pauses {
+    /// When the next fence may begin, unless it may now.
+    fn end(self, now: Instant) -> Option<Instant> {
+        self.0.filter(|over| *over > now + OWED).map(|over| over - OWED)
+    }
+
+    /// Fences that have skipped their pause leave no greater debt than others.
+    fn with(self, pause: Duration, now: Instant) -> Self {
+        Self(Some(self.0.unwrap_or(now).clamp(now, now + OWED) + pause))
+    }
 }
 
 impl Gateways {
@@ -65,7 +83,7 @@ impl Gateways {
                 if last.0 > asked {
                     return Ok(());
                 }
-                let Some(next) = last.1.filter(|next| *next > Instant::now()) else { break last };
+                let Some(next) = last.1.end(Instant::now()) else { break last };
                 if is_for_failure && fence.credit.load(Relaxed) > 0 {
                     fence.credit.fetch_sub(1, Relaxed);
                     break last;
@@ -73,8 +91,9 @@ impl Gateways {
                 drop(last);
                 sleep_until(next).await;
             };
+            let pauses = last.1;
             // In case the reader hangs up.
-            last.1 = Some(Instant::now() + LONGEST_PAUSE);
+            last.1 = pauses.with(LONGEST_PAUSE, Instant::now());
             let at = self.now().into();
             fence.call_roll(at).await;
             self.denials.add(Subject::All(spending), at);
@@ -86,7 +105,7 @@ impl Gateways {
             // A payment is admitted and recorded between two commits. So it sees the denial, or this commit has it.
             let began = Instant::now();
             self.calls.committed().await?;
-            *last = (at, Some(Instant::now() + (9 * began.elapsed()).clamp(SHORTEST_PAUSE, LONGEST_PAUSE)));
+            *last = (at, pauses.with((9 * began.elapsed()).clamp(SHORTEST_PAUSE, LONGEST_PAUSE), Instant::now()));
             Ok(())
         };
         let late = match spending {
@@ -160,6 +179,20 @@ impl Roll {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_few_fences_in_a_row_do_not_wait_and_a_flood_gets_one_for_each_pause() {
+        let (start, mut pauses) = (Instant::now(), Pauses::default());
+        let mut now = start;
+        let waited_ms = [(); 14].map(|()| {
+            now = pauses.end(now).unwrap_or(now);
+            pauses = pauses.with(SHORTEST_PAUSE, now);
+            (now - start).as_millis()
+        });
+        assert_eq!(waited_ms[9..], [0, 0, 100, 200, 300]);
+        let skipped = (0..1000).fold(pauses, |pauses, _| pauses.with(SHORTEST_PAUSE, now));
+        assert_eq!(skipped.end(now), Some(now + SHORTEST_PAUSE));
+    }
 
     #[test]
     fn a_roll_call_waits_for_a_gateway_for_as_long_as_it_answers() {
