@@ -137,9 +137,12 @@ async fn online(call: &Call) -> Result<BTreeSet<String>, Status> {
 }
 
 pub async fn peers(call: Call, _: lnrpc::ListPeersRequest) -> Result<lnrpc::ListPeersResponse, Status> {
-    let peers = ask_all!(call, list_peers, peers, v1::ListPeersRequest::default()).await?;
+    let (peers, open) = tokio::try_join!(
+        ask_all!(call, list_peers, peers, v1::ListPeersRequest::default()),
+        channels::list(call.clone(), lnrpc::ListChannelsRequest::default()),
+    )?;
     let mut totals = BTreeMap::<String, (i64, i64)>::new();
-    for channel in channels::list(call, lnrpc::ListChannelsRequest::default()).await?.channels {
+    for channel in open.channels {
         let (sent, received) = totals.entry(channel.remote_pubkey).or_default();
         *sent += channel.total_satoshis_sent;
         *received += channel.total_satoshis_received;

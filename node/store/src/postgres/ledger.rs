@@ -65,7 +65,7 @@ impl PgReader {
                 holdfast.capped(b.received_msat + COALESCE(e.received_msat, 0))
             FROM unnest($1::text[]) AS id JOIN holdfast.ledger_balances b ON b.account = 'channel:' || id
                 LEFT JOIN holdfast.earlier_totals e USING (account)";
-        self.rows(sql, &[&ids], |row| Ok((row.try_get(0)?, [row.try_get(1)?, row.try_get(2)?]))).await
+        self.lookup(sql, &[&ids], |row| Ok((row.try_get(0)?, [row.try_get(1)?, row.try_get(2)?]))).await
     }
 }
 
