@@ -67,9 +67,6 @@ pub fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let core = core.with_watchtower(config.bitcoind.is_some()).with_setup(&config, &confined)?;
     core.listen_first(holdfast_proto::absence::LONGEST_WAIT);
     runtime::Builder::new_multi_thread()
-        // Calls are answered on threads that may block, so this one only moves bytes. With more, the tasks of each call
-        // keep waking the others.
-        .worker_threads(1)
         .enable_all()
         .build()
         .map_err(|e| Failure::new(Exit::Software, format!("no runtime: {e}")))?
