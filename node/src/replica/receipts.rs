@@ -33,12 +33,12 @@ struct Fetched {
     announced: BTreeSet<[u8; 32]>,
 }
 
-/// What the caller knows about the payments whose receipts it fetches.
-#[derive(Clone, Copy)]
-enum Known {
-    Nothing,
-    /// The database has them as succeeded, which is final.
-    Succeeded,
+#[derive(Clone, Copy, PartialEq)]
+enum Asker {
+    /// It may name any hash.
+    Client,
+    /// It names only payments that the database has as succeeded, which is final.
+    Collector,
 }
 
 impl Receipts {
@@ -66,7 +66,7 @@ impl Receipts {
         let stored = self.store.receipts(&hashes).await?;
         let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash).collect();
         hashes.retain(|hash| !stored_hashes.contains(hash));
-        let Fetched { rows, awaited, .. } = self.fetch(node, &hashes, Known::Nothing).await?;
+        let Fetched { rows, awaited, .. } = self.fetch(node, &hashes, Asker::Client).await?;
         let awaited_hashes = awaited.iter().map(hex::encode).collect();
         let receipts = stored.into_iter().chain(rows).map(|row| v1::Receipt {
             payment_hash: hex::encode(row.payment_hash),
@@ -77,20 +77,19 @@ impl Receipts {
     }
 
     /// Asks the signers for the receipts of these payments, and returns when they are committed.
-    async fn fetch(&self, node: &LightningNode, hashes: &[[u8; 32]], known: Known) -> Result<Fetched, Error> {
+    async fn fetch(&self, node: &LightningNode, hashes: &[[u8; 32]], asker: Asker) -> Result<Fetched, Error> {
         let mut rows = Vec::new();
         let mut awaited = BTreeSet::new();
         let mut announced = BTreeSet::new();
-        let mut last_commit = None;
         node.payments.receiving.receipts_are_due(hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
             let (keys, missing) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&missing)).await;
             let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
             let received = answer.receipts.into_iter().map(parse_receipt).collect::<Result<Vec<_>, _>>()?;
-            let unpaid = match known {
-                Known::Nothing => self.unpaid_invoices(&received).await?,
-                Known::Succeeded => BTreeSet::new(),
+            let unpaid = match asker {
+                Asker::Client => self.unpaid_invoices(&received).await?,
+                Asker::Collector => BTreeSet::new(),
             };
             let new = Vec::from_iter(received.into_iter().filter(|receipt| !unpaid.contains(&receipt.payment_hash)));
             if !new.is_empty() {
@@ -101,13 +100,13 @@ impl Receipts {
                 };
                 announced.extend(paid.iter().copied());
                 rows.extend(new.iter().cloned());
-                last_commit = Some(node.keep_receipts(new, paid)?);
+                node.keep_receipts(new, paid)?;
             }
             awaited.extend(unpaid.into_iter().map(Vec::from));
             awaited.extend(answer.awaited_hashes);
         }
-        if let Some(commit) = last_commit {
-            commit.await;
+        if !rows.is_empty() {
+            node.receipts_kept(asker == Asker::Client).await?;
         }
         Ok(Fetched { rows, awaited, announced })
     }

@@ -164,22 +164,28 @@ impl LightningNode {
         ids.iter().for_each(|new| kv.put(WAITING_ORDERS, new, vec![]));
     }
 
-    /// Adds receipts, and the announcement of payments, to the next commit. The future completes when that is durable.
-    ///
-    /// This does not end the pause of `commits.interval_ms`, or every payment to us would.
-    pub fn keep_receipts(
-        &self,
-        receipts: Vec<Receipt>,
-        announced: Vec<[u8; 32]>,
-    ) -> Result<impl Future<Output = ()> + Send + use<>, Error> {
+    /// Adds receipts, and the announcement of payments, to the next commit.
+    pub fn keep_receipts(&self, receipts: Vec<Receipt>, announced: Vec<[u8; 32]>) -> Result<(), Error> {
         let effect = Effect::Receipts { receipts, announced };
         storable(&effect).map_err(Error::Internal)?;
-        let queue = self.calls.queue().clone();
-        queue.stateless_effect(effect);
-        let commit = queue.next_commit();
-        // If a commit has just taken the effect, nothing else may request the next one.
+        self.calls.queue().stateless_effect(effect);
+        Ok(())
+    }
+
+    /// Waits until the receipts so far are durable. Only a client ends the pause of `commits.interval_ms`, or every
+    /// payment to us would.
+    pub async fn receipts_kept(&self, is_for_client: bool) -> Result<(), Error> {
+        let queue = self.calls.queue();
+        let (commit, for_client) = (queue.next_commit(), is_for_client.then(|| self.calls.committed()));
+        // A handover that begins later still makes that commit.
+        self.calls.must_run()?;
+        if let Some(committed) = for_client {
+            return committed.await;
+        }
+        // If a commit has just taken the receipts, nothing else may request the next one.
         queue.wake();
-        Ok(async move { queue.durable(commit).await })
+        queue.durable(commit).await;
+        Ok(())
     }
 
     /// Stores the newest mark of the signers' guard with the next commit, for the next leader.

@@ -14,7 +14,7 @@ use holdfast_leader::LightningNode;
 use holdfast_proto::{error::Error, receipts::SIGNED_AT_ONCE};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{super::RETRY, Fetched, Known, Receipts};
+use super::{super::RETRY, Asker, Fetched, Receipts};
 
 /// The node stops waiting for receipts when no gateway has demanded them for this long.
 const DEMAND_LASTS: Duration = Duration::from_secs(24 * 3600);
@@ -70,11 +70,14 @@ impl Receipts {
         stored: &HashSet<[u8; 32]>,
     ) -> Result<Vec<[u8; 32]>, Error> {
         let missing: Vec<_> = hashes.iter().copied().filter(|hash| !stored.contains(hash)).collect();
-        let Fetched { awaited, announced, .. } = self.fetch(node, &missing, Known::Succeeded).await?;
+        let Fetched { awaited, announced, .. } = self.fetch(node, &missing, Asker::Collector).await?;
         hashes.retain(|hash| !awaited.contains(&hash[..]));
         let others: Vec<_> = hashes.iter().copied().filter(|hash| !announced.contains(hash)).collect();
         if !others.is_empty() {
-            node.keep_receipts(Vec::new(), others)?.await;
+            // The node may have been held since this round began.
+            node.restore().admit()?;
+            node.keep_receipts(Vec::new(), others)?;
+            node.receipts_kept(false).await?;
         }
         Ok(hashes)
     }
