@@ -1,8 +1,8 @@
 //! Lets the channels of a busy node wait for each other, if the operator has set `commits.interval_ms`.
 //!
 //! Each commit encodes the whole channel manager, however few steps of payments it carries. So a pause after each trades
-//! delay for processor time. Only the channels pause. A call that waits for a commit still gets one at once, because some
-//! callers, such as webhooks, make one call after another and would fall behind.
+//! delay for processor time. Only the channels and new receipts pause. A call that waits for a commit still gets one at once,
+//! because some callers, such as webhooks, make one call after another and would fall behind.
 
 use std::time::{Duration, Instant};
 

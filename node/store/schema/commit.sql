@@ -110,7 +110,8 @@ COMMENT ON FUNCTION holdfast.commit_batch IS 'Writes one batch whole, if p_term 
 
 -- Preparing a statement's checks, indexes and triggers costs Postgres more than writing a row. So consecutive effects on
 -- payments, keys and parts form a *round*, which has one statement for each of those tables. The result must be that of
--- applying them one by one. So a new round begins where a payment's row could depend on an earlier effect of this one.
+-- applying them one by one, except that receipts may come early. So a new round begins where a payment's row could depend
+-- on an earlier effect of this one.
 CREATE OR REPLACE FUNCTION holdfast.apply_effects(effects jsonb) RETURNS void LANGUAGE plpgsql AS $$
 DECLARE
     -- Each payment is compared with all ids of its round.

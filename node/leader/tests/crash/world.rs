@@ -28,6 +28,7 @@ mod payment_paths;
 mod peer_errors;
 mod poisoned;
 mod private_channels;
+mod receipts;
 mod refusals;
 mod reorganised;
 mod repeats;

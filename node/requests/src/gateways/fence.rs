@@ -26,7 +26,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// When one gateway has found a new leader, the others have this long to follow.
 const GATHERING: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two fences. Within these bounds, readers cause commits for a tenth of the time.
+/// For each fence. Within these bounds, readers cause commits for a tenth of the time.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Readers may owe this much of their pauses, so a few lists in a row do not wait.

@@ -80,7 +80,7 @@ fn p6_an_invoice_that_the_database_lacks_cannot_be_paid() {
     assert!(world.payments[0].failed, "{:?}", world.payments[0]);
 }
 
-fn quiet_world() -> World {
+pub(super) fn quiet_world() -> World {
     holdfast_seeded::seed_thread(1);
     let mut world = World::new(plan(1, Order::Right));
     world.quiesce();
