@@ -17,7 +17,8 @@ python:
 
 typescript:
 	cd typescript && npm ci --ignore-scripts --no-audit --no-fund
-	cd typescript && npx openapi-typescript '$(OPENAPI)' --output holdfast.d.ts && npx tsc
+	cd typescript && npx openapi-typescript '$(OPENAPI)' --output holdfast.d.ts
+	cd typescript && node_modules/typescript-7/bin/tsc
 
 go:
 	cd go && go build -o bin/ tool

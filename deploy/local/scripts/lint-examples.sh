@@ -4,11 +4,11 @@
 set -euo pipefail
 cd "$(dirname "$0")/../../.."
 
-if node --eval 'process.exit(parseInt(process.versions.node) < 20 ? 1 : 0)'; then
-  npx --yes oxlint@1.100.0 --deny-warnings docs/examples/typescript
+if node --eval 'process.exit(parseInt(process.versions.node) < 26 ? 1 : 0)'; then
+  npx --yes oxlint@1.101.0 --deny-warnings docs/examples/typescript
   deploy/local/scripts/example.sh typescript >/dev/null
 else
-  echo 'NOT CHECKED, because this machine lacks Node.js 20: docs/examples/typescript'
+  echo 'NOT CHECKED, because this machine lacks Node.js 26: docs/examples/typescript'
 fi
 
 if command -v go >/dev/null; then

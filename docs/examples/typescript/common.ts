@@ -2,7 +2,7 @@
 
 import { readFileSync } from "node:fs";
 import { createServer, type IncomingMessage } from "node:http";
-import Database from "libsql";
+import { DatabaseSync } from "node:sqlite";
 import createClient from "openapi-fetch";
 import type { components, paths } from "./holdfast.js";
 
@@ -14,21 +14,23 @@ export function read(file: string): string {
   return readFileSync(`${folder}/${file}`, "utf8").trim();
 }
 
-const books = new Database(`${folder}/books.db`);
-books.exec(`PRAGMA busy_timeout = 5000; PRAGMA synchronous = FULL; ${read("books.sql")}`);
+const SQLITE_CONSTRAINT = 19;
+const books = new DatabaseSync(`${folder}/books.db`, { timeout: 5000 });
+books.exec(`PRAGMA synchronous = FULL; ${read("books.sql")}`);
 
 /** Select amounts as text, because a number cannot hold every 64-bit integer. */
-export function select<Row = Record<string, string>>(statement: string, ...values: unknown[]): Row[] {
-  return books.prepare(statement).all(values) as Row[];
+export function select<Row = Record<string, string>>(statement: string, ...values: string[]): Row[] {
+  return books.prepare(statement).all(...values) as Row[];
 }
 
 /** Runs and commits one statement. */
-export function change(statement: string, ...values: unknown[]): void {
+export function change(statement: string, ...values: (string | undefined)[]): void {
   try {
-    books.prepare(statement).run(values);
+    books.prepare(statement).run(...values.map((value) => value ?? null));
   } catch (error) {
-    const isRefused = error instanceof Database.SqliteError && error.code.startsWith("SQLITE_CONSTRAINT");
-    throw isRefused ? new HttpError(400, error.message) : error;
+    const { errcode = 0, message } = error as Error & { errcode?: number };
+    // The upper bits say which kind of constraint has failed.
+    throw (errcode & 0xff) === SQLITE_CONSTRAINT ? new HttpError(400, message) : error;
   }
 }
 

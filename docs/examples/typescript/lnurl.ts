@@ -1,7 +1,7 @@
 // Lets anybody pay NAME@DOMAIN (LUD-06 and LUD-16). It shares the books with backend.ts, which credits the payments.
 // It is a program of its own because anybody can reach it. Give it an `invoice` token with a scope of its own.
 
-import { createHash } from "node:crypto";
+import { hash } from "node:crypto";
 import type { IncomingMessage } from "node:http";
 import { createInvoice, HttpError, read, select, serve } from "./common.js";
 
@@ -33,7 +33,7 @@ async function answer(request: IncomingMessage): Promise<object> {
     throw new HttpError(400, `the amount must be from ${MIN_MSAT} to ${MAX_MSAT} msat`);
   }
   countInvoice();
-  const description_hash = createHash("sha256").update(metadata).digest("hex");
+  const description_hash = hash("sha256", metadata);
   const pr = await createInvoice(read("lnurl.token"), owner.customer, { amount_msat, description_hash, expiry: "600s" });
   return { pr, routes: [] };
 }
