@@ -88,8 +88,8 @@ func (b backend) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	answer, err := b.answer(r)
 	w.Header().Set("Content-Type", "application/json")
 	if err != nil {
-		var refusal *sqlite.Error
-		if errors.Is(err, errBadRequest) || errors.As(err, &refusal) && refusal.Code()&0xff == sqlite3.SQLITE_CONSTRAINT {
+		refusal, isSQLite := errors.AsType[*sqlite.Error](err)
+		if errors.Is(err, errBadRequest) || isSQLite && refusal.Code()&0xff == sqlite3.SQLITE_CONSTRAINT {
 			w.WriteHeader(http.StatusBadRequest)
 		} else {
 			w.WriteHeader(http.StatusServiceUnavailable)

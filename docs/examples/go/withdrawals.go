@@ -9,7 +9,6 @@ import (
 	"google.golang.org/genproto/googleapis/rpc/errdetails"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
-	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/types/known/durationpb"
 )
 
@@ -84,8 +83,8 @@ func (b backend) send(ctx context.Context, w withdrawal) error {
 	_, err := b.node.SendCoins(ctx, &nodev1.SendCoinsRequest{
 		IdempotencyKey:   w.id,
 		Address:          w.destination,
-		AmountSat:        proto.Int64(w.amountMsat / 1000),
-		MaxFeeSat:        proto.Int64(w.feeMsat / 1000),
+		AmountSat:        new(w.amountMsat / 1000),
+		MaxFeeSat:        new(w.feeMsat / 1000),
 		SendWhenApproved: true,
 	})
 	return err
