@@ -18,8 +18,10 @@ git ls-files -z --cached --others --exclude-standard |
 find "$copy" -mindepth 1 -type d -printf '%P\0' | xargs --null -I {} touch --reference {} "$copy/{}"
 
 mkdir "$copy/target"
-if compgen -G "$built/debug/deps/lib*" >/dev/null; then
-  (cd "$built" && cp --archive --parents debug/{.fingerprint,build,deps/lib*} "$copy/target")
+if [ -d "$built/debug/build" ]; then
+  # Cargo keeps each library, build script and program in build/PACKAGE/HASH. The programs are large, and would be linked again.
+  (cd "$built" && find debug/build -mindepth 4 -maxdepth 4 -regex '.*/fingerprint/\(lib\|\(run-\)?build-script\)-.*\.json' |
+    cut -d / -f 1-4 | sort --unique | xargs --no-run-if-empty cp --archive --parents --target-directory "$copy/target")
 fi
 cd "$copy"
 CARGO_TARGET_DIR=$copy/target CARGO_BUILD_BUILD_DIR=$copy/target "$@"
