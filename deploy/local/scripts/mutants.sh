@@ -5,7 +5,7 @@
 # Uses the installed cargo-mutants, or builds it once into the user's cache directory. Arguments go to cargo-mutants.
 set -euo pipefail
 
-readonly VERSION=26.0.0
+readonly VERSION=27.1.0
 readonly TIMED_OUT=3
 
 if command -v cargo-mutants >/dev/null; then
