@@ -20,11 +20,23 @@ jobs:
     timeout-minutes: 120
     # The tests need Debian's packages, and root with the right to create namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+      - uses: actions/setup-go@v7
+        with:
+          go-version: '1.27'
+          cache-dependency-path: docs/examples/go/go.sum
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      # actions/setup-python has no builds for Debian.
+      - uses: astral-sh/setup-uv@v7
+      - run: |
+          uv python install --no-bin --install-dir /opt/python 3.15
+          dirname /opt/python/cpython-3.15.*/bin/python3 >>"$GITHUB_PATH"
       - run: make runner
       - run: make ci

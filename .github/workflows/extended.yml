@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 360
     # The checks need Debian's packages, and root with the right to create namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     strategy:
       fail-fast: false
@@ -48,11 +48,19 @@ jobs:
           - older-core
           - fuzz
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           # The upgrade tests build the last release from its commit.
           fetch-depth: 0
           persist-credentials: false
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
+      # actions/setup-python has no builds for Debian.
+      - uses: astral-sh/setup-uv@v7
+      - run: |
+          uv python install --no-bin --install-dir /opt/python 3.15
+          dirname /opt/python/cpython-3.15.*/bin/python3 >>"$GITHUB_PATH"
       - run: make runner
       # Each night tries other seeds. `adversary` has many searches, and GitHub ends a job after six hours.
       - run: >-
