@@ -37,6 +37,9 @@ case $1 in
   tpm2-tools) programs tpm2_quote ;;
   util-linux) programs flock prlimit setpriv ;;
 
+  # The python3 on PATH must be this version or newer. Debian's is older.
+  python3.15) python3 -c 'import sys; sys.exit(sys.version_info < (3, 15))' ;;
+
   # `make tools` installs these.
   balanceofsatoshis | lightning | ln-service) "$scripts/npm.sh" "$1" --find ;;
   example-python) "$scripts/example.sh" python --find ;;

@@ -7,6 +7,13 @@ umask 022
 
 readonly NAME=$1 PACKAGES=$(cd "$(dirname "$0")" && pwd)/$1.txt
 
+# Patroni runs as the user postgres, who cannot reach a Python in your home folder. LNbits and Nutshell need libraries that have no
+# build for Python 3.14 or newer. These three therefore use Debian's Python.
+case $NAME in
+  lnbits | nutshell | patroni) PATH=/usr/bin:$PATH ;;
+  *) "$(dirname "$0")/has.sh" python3.15 || { echo "$NAME needs Python 3.15 or newer: put it first on PATH" >&2; exit 69; } ;;
+esac
+
 # Other package versions, or another version of Python, need another environment.
 key=$( { python3 --version; cat "$PACKAGES"; } | sha256sum | cut -c1-12)
 cache=${XDG_CACHE_HOME:-$HOME/.cache}/holdfast/$NAME-$key

@@ -39,7 +39,6 @@ to_lint() {
   to_build
   need shellcheck 'checks the shell scripts'
   need prometheus 'checks metrics, alerts and dashboards'
-  need python3-venv 'installs ruff and mypy'
   to_fetch 'actionlint, cargo-deny and p11-kit'
 }
 
@@ -68,17 +67,13 @@ to_demo() {
   fi
 }
 
-to_bench() {
-  to_demo
-  need python3-venv 'installs moto, which simulates AWS'
-}
+to_bench() { to_demo; }
 
 to_test() {
   to_demo
   need procps 'freezes and kills Postgres'
   [ -n "${CI:-}" ] || is_optional=yes
   to_fetch 'cargo-nextest, which runs the tests'
-  need python3-venv 'installs moto, which simulates AWS'
   need bsdutils 'gives a command a terminal'
   need gdb "dumps the signer's memory, to search it for keys"
   need openssl "issues and checks the certificates of Postgres' machines"
@@ -99,6 +94,7 @@ to_test_rest() {
   need pgbackrest 'archives and restores Postgres'
   need npm 'installs ln-service, a client of the gateway'
   need python3-electrum 'a cold wallet that funds channels'
+  need python3-venv 'installs Patroni, LNbits and Nutshell'
   need p11-kit 'serves a token from another process'
   need iproute2 'gives each part a network that a test can cut'
   need libfaketime "shifts one program's clock"

@@ -168,17 +168,18 @@ lacks() {
       lacks_program lnd HOLDFAST_LND
       lacks_program charge-lnd HOLDFAST_CHARGE_LND
       [ -f "${HOLDFAST_RTL:-}" ] || echo "Ride The Lightning's rtl.js in HOLDFAST_RTL" ;;
-    examples) command -v go >/dev/null || echo 'Go 1.26 or newer on PATH' ;;
+    examples) lacks_python; command -v go >/dev/null || echo 'Go 1.27 or newer on PATH' ;;
     upgrades) [ -n "${PROGRAMS:-}" ] || lacks_release ;;
     long | chaos | day | packages | layout) lacks_root ;;
-    year | stack) lacks_root; lacks_release ;;
-    chart) lacks_root; lacks_release; lacks_x86 ;;
-    sealed) lacks_root; lacks_x86 ;;
+    year) lacks_root; lacks_release ;;
+    stack) lacks_root; lacks_release; lacks_python ;;
+    chart) lacks_root; lacks_release; lacks_x86; lacks_python ;;
+    sealed) lacks_root; lacks_x86; lacks_python ;;
   esac
 }
 
 lacks_program() { command -v "${!2:-$1}" >/dev/null || echo "$1 on PATH or in $2"; }
-lacks_python() { [[ $(python3 --version 2>&1) == 'Python 3.1'[12].* ]] || echo 'Python 3.11 or 3.12 for LNbits and the examples'; }
+lacks_python() { "$(dirname "$0")/has.sh" python3.15 || echo 'Python 3.15 or newer first on PATH'; }
 lacks_release() { git cat-file -e "$LAST_RELEASE" 2>/dev/null || echo "the commit $LAST_RELEASE"; }
 lacks_root() { unshare --mount --net true 2>/dev/null || echo 'root, with the right to create namespaces'; }
 lacks_x86() { [ "$(uname -m)" = x86_64 ] || echo 'an x86-64 machine'; }
