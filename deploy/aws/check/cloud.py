@@ -52,7 +52,7 @@ class Secret(CloudFormationModel):
         return "Name"
 
     @classmethod
-    def create_from_cloudformation_json(cls, name: str, resource: Json, *_: Any, **__: Any) -> "Secret":
+    def create_from_cloudformation_json(cls, name: str, resource: Json, *_: Any, **__: Any) -> Secret:
         return cls(name, resource["Properties"]["GenerateSecretString"]["PasswordLength"])
 
 

@@ -35,7 +35,7 @@ class Kubelet(threading.Thread):
             self.network.update()
             time.sleep(1)
 
-    def group(self, release: str, role: str) -> list["Pod"]:
+    def group(self, release: str, role: str) -> list[Pod]:
         return [pod for name, pod in self.pods.items() if name.startswith(f"{release}-{role}s-") and not pod.is_deleted]
 
 

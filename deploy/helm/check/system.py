@@ -5,9 +5,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
 class Failure(Exception):
@@ -37,7 +34,7 @@ def log_of(name: str) -> str:
     return Path(f"logs/{name}.log").read_text()
 
 
-def until(what: str, condition: Callable[[], T | None], seconds: float = 180) -> T:
+def until[T](what: str, condition: Callable[[], T | None], seconds: float = 180) -> T:
     deadline, reason = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:
         try:

@@ -6,10 +6,12 @@ tools=$(deploy/local/scripts/python.sh linters)/bin
 mapfile -t folders < <(find deploy -name '*.py' -printf '%h\n' | sort --unique)
 
 "$tools/ruff" check --no-cache "${folders[@]}" docs/examples softhsm-tests/tests
-"$tools/ruff" format --no-cache --check --line-length 120 "${folders[@]}" docs/examples softhsm-tests/tests
+"$tools/ruff" format --no-cache --check "${folders[@]}" docs/examples softhsm-tests/tests
 # Each folder is a program of its own, and their modules share names.
 for folder in "${folders[@]}"; do
-  "$tools/mypy" --strict --cache-dir "${CARGO_TARGET_DIR:-target}/mypy/$folder" "$folder"
+  # These two run with Debian's Python, as ruff.toml also says.
+  case $folder in */electrum | deploy/postgres) version=3.11 ;; *) version=3.15 ;; esac
+  "$tools/mypy" --strict --python-version "$version" --cache-dir "${CARGO_TARGET_DIR:-target}/mypy/$folder" "$folder"
 done
 # The example needs its packages, and its generated client, which is not ours to check.
 example=$(deploy/local/scripts/example.sh python)/python

@@ -34,7 +34,7 @@ class Machine:
         run(TOOLS, "swtpm_setup", "--tpm2", "--tpmstate", self.folder / "tpm", "--pcr-banks", pcr_bank)
         run(TOOLS, SEALED / "state-disk.sh", self.folder / "state.raw", "512M", "passwords")
 
-    def take(self, other: "Machine", *parts: str) -> None:
+    def take(self, other: Machine, *parts: str) -> None:
         """Replaces its `tpm` or its `state.raw` by a copy."""
         for part in parts:
             run("cp", "--archive", "--sparse=always", other.folder / part, self.folder)

@@ -23,7 +23,6 @@ from services import Bitcoind, Node, Postgres, command, holdfast, start_shop
 from system import (
     SEALED,
     TOOLS,
-    T,
     append,
     attempt,
     demand,
@@ -318,7 +317,7 @@ def change(release: str, name: str, old: bytes, new: bytes) -> None:
         image[at : at + len(new)] = new
 
 
-def in_parallel(work: Callable[[T], object], cases: Iterable[T]) -> None:
+def in_parallel[T](work: Callable[[T], object], cases: Iterable[T]) -> None:
     with ThreadPoolExecutor(os.cpu_count()) as pool:
         list(pool.map(work, cases))
 

@@ -6,9 +6,7 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import TypeVar
 
-T = TypeVar("T")
 SEALED = Path(__file__).resolve().parent.parent
 TOOLS = SEALED / "tools.sh"
 # Below those that the kernel gives to outgoing connections.
@@ -59,7 +57,7 @@ def stop_all() -> None:
             process.kill()
 
 
-def until(what: str, condition: Callable[[], T | None], seconds: float = 900) -> T:
+def until[T](what: str, condition: Callable[[], T | None], seconds: float = 900) -> T:
     deadline, reason = time.monotonic() + seconds, ""
     while time.monotonic() < deadline:
         try:
