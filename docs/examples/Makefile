@@ -10,6 +10,7 @@ PROTOC ?= protoc
 .PHONY: python typescript go
 
 python:
+	@python3 -c 'import sys; sys.version_info >= (3, 15) or sys.exit("this example needs Python 3.15 or newer")'
 	python3 -m venv python/venv
 	python/venv/bin/pip install --quiet --disable-pip-version-check --requirement python/requirements.txt
 	cd python && PATH="$$PWD/venv/bin:$$PATH" openapi-python-client generate --path '$(OPENAPI)' \

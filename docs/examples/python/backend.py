@@ -32,7 +32,7 @@ WEBHOOK = Webhook((FOLDER / "webhook.secret").read_text().strip())
 REFUSALS = {"REFUSED", "INVALID_FIELD", "ALREADY_EXISTS"}
 CONFIRMATIONS = 6
 
-State = Literal["open", "paid", "refunded"]
+type State = Literal["open", "paid", "refunded"]
 
 
 class GatewayError(Exception):
