@@ -29,14 +29,14 @@ impl Programs {
         }
     }
 
-    /// Looks in the folder of the running program and in the one above, because cargo puts tests into `deps/`.
+    /// Looks in the folder of the running program and above it, because cargo puts tests into `build/PACKAGE/HASH/out/`.
     /// `HOLDFAST_PROGRAMS` names another folder, such as that of a release build.
     pub fn find() -> Result<Self> {
         if let Some(folder) = env::var_os("HOLDFAST_PROGRAMS") {
             return Ok(Self::in_folder(Path::new(&folder)));
         }
         let exe = env::current_exe().context("the path of this program")?;
-        let folders: Vec<&Path> = exe.ancestors().skip(1).take(2).collect();
+        let folders: Vec<&Path> = exe.ancestors().skip(1).take(5).collect();
         let find = |name: &str| {
             let found = folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
             match found {

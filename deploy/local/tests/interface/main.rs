@@ -20,8 +20,8 @@ const REMOVED: &str = include_str!("removed.txt");
 
 #[test]
 fn the_interface_loses_only_what_is_named() {
-    // This program is in the folder `deps` of its profile.
-    let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(2).unwrap());
+    // This program is in the folder `build/PACKAGE/HASH/out` of its profile.
+    let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(5).unwrap());
     let released: BTreeSet<_> = RELEASED.lines().collect();
     let has = |start: &str| released.iter().any(|line| line.starts_with(start));
     let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
