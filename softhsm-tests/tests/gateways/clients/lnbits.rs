@@ -18,7 +18,9 @@ use serde_json::json;
 use super::Shop;
 
 /// It would look for extensions and prices on the internet.
-const SETTINGS: [(&str, &str); 9] = [
+const SETTINGS: [(&str, &str); 11] = [
+    ("LNBITS_ALLOW_NEW_ACCOUNTS", "true"),
+    ("AUTH_ALLOWED_METHODS", "user-id-only"),
     ("LNBITS_ADMIN_UI", "false"),
     ("LNBITS_EXTENSIONS_DEACTIVATE_ALL", "true"),
     ("LNBITS_EXTENSIONS_MANIFESTS", "[]"),
@@ -58,6 +60,8 @@ impl Lnbits {
         let package = fs::read_dir(format!("{python}/lib"))?.next().context("no packages")??.path();
         symlink(package.join("site-packages/lnbits"), home.join("lnbits"))?;
         let (server, home, number) = (format!("{python}/bin/uvicorn"), home.display().to_string(), port.number());
+        // One of its migrations forbids new accounts for the rest of that process, so the server must not run it.
+        Launch::new("env", ["--chdir", &home, &format!("{python}/bin/lnbits-cli"), "db", "migrate"]).run()?;
         let launch =
             Launch::new("env", ["--chdir", &home, &server, "lnbits.__main__:app", "--port", &number.to_string()]);
         let (process, rest) = (Process::new(name, launch, scene.logs()), Rest::unpooled(&port.address().to_string())?);
