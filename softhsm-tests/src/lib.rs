@@ -19,6 +19,9 @@ pub mod stalls;
 pub mod tls;
 mod turn;
 
+// Only the tests use these, but the demo's build must have their features already.
+use {holdfast_requests as _, holdfast_signer as _, tokio_websockets as _};
+
 use std::{
     ops::Deref,
     sync::atomic::AtomicBool,

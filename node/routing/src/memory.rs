@@ -93,7 +93,7 @@ impl Memory {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(self).unwrap_or_default()
+        postcard::to_vec(self).unwrap_or_default()
     }
 
     /// Forgets all observations of channels and nodes.

@@ -116,7 +116,7 @@ impl Pathfinder {
             return Vec::new();
         };
         let probe = payment.attempts.iter().find(|it| it.is_probe).map(|it| it.hash.0);
-        postcard::to_allocvec(&(VERSION, payment, self.memory.excerpt(&payment.tried), probe)).unwrap_or_default()
+        postcard::to_vec(&(VERSION, payment, self.memory.excerpt(&payment.tried), probe)).unwrap_or_default()
     }
 
     /// Takes over a payment with these parts in flight. If its progress does not parse, it learns anew.

@@ -29,7 +29,7 @@ impl Replica {
         }
         let address = own_address::listening(&self.config).await;
         let process = RandomState::new().hash_one(()) as u32;
-        for beat in 0.. {
+        for beat in 0..=u32::MAX {
             let settings = self.config.fingerprints(self.operators.roles().as_ref()).0;
             let own = Presence { name: self.name.clone(), process, beat, address, settings };
             // Another loop reports an outage of Postgres.

@@ -21,7 +21,7 @@ impl Replica {
     /// Drop this before a takeover, because it may read from a server that lags.
     pub(super) async fn follow_roles(&self) -> Infallible {
         if self.config.operators.is_some() {
-            return std::future::pending().await;
+            std::future::pending::<()>().await;
         }
         let damage = Outage::default();
         loop {

@@ -6,6 +6,10 @@
 
 pub mod hostile;
 
+// Only the workspace's crates get `--cfg fuzzing`, so the manifest cannot depend on it.
+#[cfg(not(fuzzing))]
+use afl as _;
+
 /// `set_up` returns samples of input, and the target, which panics if it sees a fault. Each run must start from the same
 /// state.
 #[cfg(not(fuzzing))]

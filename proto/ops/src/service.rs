@@ -33,7 +33,7 @@ pub fn start_watchdog(on_hang: fn(Hang)) -> io::Result<()> {
     let is_supervised = sd_notify::watchdog_enabled().is_some();
     let watch = move || {
         let mut was_hung = false;
-        for check in 0u64.. {
+        for check in 0..=u64::MAX {
             thread::sleep(progress::CHECK_INTERVAL);
             let hang = progress::check();
             if let Some(hang) = hang

@@ -339,7 +339,7 @@ mod tests {
     #[test]
     fn subjects_of_earlier_versions_are_read() {
         let old = |transaction: Option<[u8; 32]>| (Some([1u8; 32]), Some(7u64), None::<u64>, transaction);
-        let stored = postcard::to_allocvec(&vec![old(None), old(Some([2; 32]))]).unwrap();
+        let stored = postcard::to_vec(&vec![old(None), old(Some([2; 32]))]).unwrap();
         let new = |detail| Subject { channel: Some([1; 32]), number: Some(7), term: None, detail };
         assert_eq!(postcard::from_bytes(&stored), Ok(vec![new(Detail::None), new(Detail::Transaction([2; 32]))]));
     }

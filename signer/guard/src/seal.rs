@@ -55,7 +55,7 @@ impl Sealer {
         let mut sealed = vec![FORMAT];
         sealed.extend(number.to_be_bytes());
         // Encoding into memory does not fail for the types stored here.
-        sealed = postcard::to_extend(content, sealed)
+        postcard::to_extend(content, &mut sealed)
             .map_err(|error| StoreError::Damaged(format!("{kind}: cannot be encoded: {error}")))?;
         let mac = self.mac(FORMAT, kind, number, &sealed[HEADER..]);
         sealed.extend(mac);

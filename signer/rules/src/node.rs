@@ -88,8 +88,8 @@ mod tests {
     fn without_a_policy_the_record_is_that_of_earlier_versions() {
         let node = NodeState::new(Bytes([2; 33]), "regtest".into());
         let earlier = (&node.node_id, &node.network, &node.term, &node.pause, &node.revoked, &node.place, &node.limits);
-        let stored = postcard::to_allocvec(&earlier).unwrap();
-        assert_eq!(postcard::to_allocvec(&node).unwrap(), stored);
+        let stored = postcard::to_vec(&earlier).unwrap();
+        assert_eq!(postcard::to_vec(&node).unwrap(), stored);
         assert_eq!(postcard::from_bytes(&stored), Ok(node));
     }
 }

@@ -25,7 +25,7 @@ use super::{
 };
 
 fn write_node<S: serde::Serializer>(node: &NodeState, to: S) -> Result<S::Ok, S::Error> {
-    postcard::to_allocvec(node).unwrap().serialize(to)
+    postcard::to_vec(node).unwrap().serialize(to)
 }
 
 fn read_node<'de, D: serde::Deserializer<'de>>(from: D) -> Result<NodeState, D::Error> {
@@ -72,7 +72,7 @@ pub struct World {
 
 /// A record may lack its last fields, so each needs its own length, as in the guard.
 fn write_each<S: serde::Serializer>(channels: &BTreeMap<u8, ChannelState>, to: S) -> Result<S::Ok, S::Error> {
-    to.collect_map(channels.iter().map(|(id, state)| (id, postcard::to_allocvec(state).unwrap())))
+    to.collect_map(channels.iter().map(|(id, state)| (id, postcard::to_vec(state).unwrap())))
 }
 
 fn read_each<'de, D: serde::Deserializer<'de>>(from: D) -> Result<BTreeMap<u8, ChannelState>, D::Error> {
@@ -223,7 +223,7 @@ impl Model for World {
     }
 
     fn key(&self) -> Vec<u8> {
-        postcard::to_allocvec(&(&self.node, &self.channels)).unwrap()
+        postcard::to_vec(&(&self.node, &self.channels)).unwrap()
     }
 }
 

@@ -110,7 +110,7 @@ fn writers() {
         for writer in 0..WRITERS {
             let guard = &guard;
             scope.spawn(move || {
-                for step in 0u64.. {
+                for step in 0..=u64::MAX {
                     let id = writer * CHANNELS_EACH + (step % u64::from(CHANNELS_EACH)) as u8;
                     let version = version(guard, id) + 1;
                     let entry =

@@ -178,7 +178,7 @@ impl Client<'_> {
 fn exchange(socket: &Path, request: &(usize, u64, &World), patience: Duration) -> Option<(World, Answer)> {
     let mut stream = UnixStream::connect(socket).ok()?;
     stream.set_read_timeout(Some(patience)).unwrap();
-    stream.write_all(&postcard::to_allocvec(request).unwrap()).ok()?;
+    stream.write_all(&postcard::to_vec(request).unwrap()).ok()?;
     stream.shutdown(Shutdown::Write).ok()?;
     let mut answer = vec![];
     stream.read_to_end(&mut answer).ok()?;
@@ -192,7 +192,7 @@ fn serve(guard: &Guard, mut stream: UnixStream) -> Option<()> {
     let (id, seed, world): (usize, u64, World) = postcard::from_bytes(&received).ok()?;
     let answer = request(seed, &world).to(guard, id)?;
     // The answer may be a record that lacks its last fields, so it comes last.
-    stream.write_all(&postcard::to_allocvec(&(known(guard), answer)).unwrap()).ok()
+    stream.write_all(&postcard::to_vec(&(known(guard), answer)).unwrap()).ok()
 }
 
 struct Signer {

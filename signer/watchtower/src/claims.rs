@@ -447,7 +447,8 @@ impl Search<'_> {
             return None;
         }
         let at = payments.iter().position(|payment| payment.output == *output)?;
-        Some(payments.remove(at)).filter(|_| is_unspent)
+        let payment = payments.remove(at);
+        is_unspent.then_some(payment)
     }
 
     fn is_anchor(&self, output: &TxOut) -> bool {

@@ -31,7 +31,8 @@ pub fn listing(folder: &Path, out_dir: &Path) -> Vec<String> {
 /// The `OUT_DIR` of `holdfast-proto` in a folder such as `target/debug`. Other features and older builds have left more of
 /// them, but the newest was generated after the last change to the `.proto` files.
 pub fn out_dir(profile: &Path) -> PathBuf {
-    let builds = fs::read_dir(profile.join("build")).unwrap().map(|build| build.unwrap().path().join("out"));
+    let builds =
+        fs::read_dir(profile.join("build/holdfast-proto")).unwrap().map(|build| build.unwrap().path().join("out"));
     let written = |out: PathBuf| Some((out.join("holdfast.signer.v1.rs").metadata().ok()?.modified().ok()?, out));
     builds.filter_map(written).max().expect("holdfast-proto is built").1
 }
@@ -181,8 +182,8 @@ impl Crate {
             let Item::Impl(block) = item else { continue };
             let is_own = matches!(&*block.self_ty, Type::Path(own) if last(&own.path).ident == *name);
             match &block.trait_ {
-                Some((_, path, _)) if is_own => found.push(implements(&text(last(path)))),
-                Some((_, path, _)) if text(path) == format!("From<{name}>") => {
+                Some((path, _)) if is_own => found.push(implements(&text(last(path)))),
+                Some((path, _)) if text(path) == format!("From<{name}>") => {
                     found.push(format!("converts into {}", text(&block.self_ty)));
                 }
                 None if is_own => found.extend(members(block)),
@@ -244,8 +245,7 @@ fn signature(signature: &Signature) -> String {
     for input in &mut signature.inputs {
         match input {
             FnArg::Typed(parameter) => *parameter.pat = parse_quote!(_),
-            FnArg::Receiver(receiver) if receiver.reference.is_none() => receiver.mutability = None,
-            FnArg::Receiver(_) => {}
+            FnArg::Receiver(receiver) => receiver.mutability = None,
         }
     }
     text(&signature).replace("_: ", "")

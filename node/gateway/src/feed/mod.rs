@@ -64,7 +64,7 @@ impl Feed {
 
     /// Runs until dropped.
     pub async fn follow(&self, node: &Node) {
-        for generation in 0.. {
+        for generation in 0..=u64::MAX {
             let mut watch = Watch::new(self.replicas.clone(), v1::WatchEventsRequest::default());
             let error = loop {
                 match watch.next().await {

@@ -260,7 +260,7 @@ async fn p2_every_confirmed_batch_survives_crashes_as_a_whole() {
     let (acknowledged, mut seen) = tokio::sync::watch::channel(0u64);
     let committer = store.clone();
     let committing = tokio::spawn(async move {
-        for number in 1u64.. {
+        for number in 1..=u64::MAX {
             let bytes = number.to_be_bytes();
             let batch = Batch {
                 manager: Some(bytes.repeat(2000)),
@@ -303,7 +303,7 @@ async fn p2_a_commit_that_the_standby_may_lack_is_not_confirmed() {
     admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
     let (acknowledged, mut seen) = tokio::sync::watch::channel(0u32);
     let committing = tokio::spawn(async move {
-        for number in 1u32.. {
+        for number in 1..=u32::MAX {
             store.commit(&Batch { kv: vec![put("a", &number.to_be_bytes())], ..Batch::default() }).await.unwrap();
             acknowledged.send(number).unwrap();
         }

@@ -33,7 +33,7 @@ impl ReceiveScripts {
     }
 
     pub(crate) fn of_key(&self, index: u32) -> Option<[&Script; 2]> {
-        let (p2wpkh, taproot) = self.bytes.chunks_exact(BOTH).nth(index as usize)?.split_at(P2WPKH);
+        let (p2wpkh, taproot) = self.bytes.as_chunks::<BOTH>().0.get(index as usize)?.split_at(P2WPKH);
         Some([p2wpkh, taproot].map(Script::from_bytes))
     }
 

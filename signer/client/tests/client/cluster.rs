@@ -195,7 +195,7 @@ impl Remote {
     fn ask<T: DeserializeOwned>(&self, ask: &Ask) -> Result<T, StoreError> {
         let away = |error: std::io::Error| StoreError::Unavailable(error.to_string());
         let mut stream = UnixStream::connect(&self.0).map_err(away)?;
-        stream.write_all(&postcard::to_allocvec(ask).unwrap()).map_err(away)?;
+        stream.write_all(&postcard::to_vec(ask).unwrap()).map_err(away)?;
         stream.shutdown(Shutdown::Write).map_err(away)?;
         let mut answer = Vec::new();
         stream.read_to_end(&mut answer).map_err(away)?;
@@ -238,14 +238,14 @@ fn serve_store(store: &Arc<EmbeddedStore>, socket: &UnixListener, cut_off: &Atom
             let answer = match ask {
                 Ask::Read(since) => {
                     let Changes { newest, since, records } = store.read(since).unwrap();
-                    postcard::to_allocvec(&(newest, since, rows(records)))
+                    postcard::to_vec(&(newest, since, rows(records)))
                 }
                 Ask::Append { after, number, page, records } => {
                     let name = |(key, record): (Vec<u8>, Vec<u8>)| (Name::from_key(&key).unwrap(), record);
                     let records = records.into_iter().map(name).collect();
-                    postcard::to_allocvec(&store.append(&Commit { after, number, page, records }).unwrap())
+                    postcard::to_vec(&store.append(&Commit { after, number, page, records }).unwrap())
                 }
-                Ask::Journal(since, limit) => postcard::to_allocvec(&store.journal(since, limit).unwrap()),
+                Ask::Journal(since, limit) => postcard::to_vec(&store.journal(since, limit).unwrap()),
             };
             // The signer may have been killed.
             let _ = stream.write_all(&answer.unwrap());

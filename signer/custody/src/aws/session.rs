@@ -92,7 +92,7 @@ impl Session {
         let region = region(access, resource, profile.as_deref()).await?;
         let attempt = LONGEST_ATTEMPT.min(access.timeout / 3);
         // Pinned, so that an update of the SDK does not change its behaviour.
-        let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
+        let mut loader = aws_config::defaults(BehaviorVersion::v2026_12_14())
             .app_name(AppName::new("holdfast-signer").map_err(|e| CustodyError::Wrong(e.to_string()))?)
             .region(Region::new(region))
             .http_client(environment::http_client()?)

@@ -7,7 +7,7 @@ use std::{io, path::Path};
 
 use bitcoin::{Network, secp256k1::PublicKey};
 use chacha20poly1305::{
-    Key, XChaCha20Poly1305,
+    XChaCha20Poly1305,
     aead::{Aead, KeyInit, Payload},
 };
 use holdfast_signer_keys::{Seed, error::CustodyError, random};
@@ -102,7 +102,7 @@ impl SealedSeed {
     /// Encrypts `seed` with XChaCha20-Poly1305 under `key`.
     pub fn seal(header: Header, key: &[u8; 32], seed: &Seed) -> Result<Self, CustodyError> {
         let nonce: Zeroizing<[u8; 24]> = random()?;
-        let ciphertext = XChaCha20Poly1305::new(Key::from_slice(key))
+        let ciphertext = XChaCha20Poly1305::new(key.into())
             .encrypt(&(*nonce).into(), Payload { msg: seed.as_slice(), aad: &header.associated_data() })
             .map_err(|_| CustodyError::Wrong("the seed could not be encrypted".into()))?;
         Ok(Self { header, nonce: nonce.to_vec(), ciphertext })
@@ -112,7 +112,7 @@ impl SealedSeed {
     pub fn open(&self, key: &[u8; 32]) -> Option<Seed> {
         let nonce: [u8; 24] = self.nonce.as_slice().try_into().ok()?;
         let payload = Payload { msg: &self.ciphertext, aad: &self.header.associated_data() };
-        let opened = Zeroizing::new(XChaCha20Poly1305::new(Key::from_slice(key)).decrypt(&nonce.into(), payload).ok()?);
+        let opened = Zeroizing::new(XChaCha20Poly1305::new(key.into()).decrypt(&nonce.into(), payload).ok()?);
         let mut seed = Seed::default();
         if opened.len() != seed.len() {
             return None;
@@ -408,6 +408,12 @@ fn fail(path: &Path, why: impl std::fmt::Display) -> CustodyError {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// The cipher wipes its copy of the key only with its feature `zeroize`.
+    const _: fn() = || {
+        fn is_wiped<T: zeroize::ZeroizeOnDrop>() {}
+        is_wiped::<XChaCha20Poly1305>();
+    };
 
     fn samples() -> [SealedSeed; 6] {
         let node_id = "0279be667ef9dcbbac55a06295ce870b07029bfcdb2dce28d959f2815b16f81798".parse().unwrap();

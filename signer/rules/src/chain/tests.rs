@@ -292,7 +292,7 @@ fn the_record_stays_small() {
     let mut early = Miner { branch: 1, ..world.miner.clone() };
     world.wait(KEPT as u32 + 10);
     assert_eq!(world.view.hashes().count(), KEPT);
-    assert!(postcard::to_allocvec(&world.view).unwrap().len() < 50 * KEPT);
+    assert!(postcard::to_vec(&world.view).unwrap().len() < 50 * KEPT);
     refused(world.show(101, &early.empty(KEPT + 20)), "does not follow one of the last 144 blocks");
 }
 

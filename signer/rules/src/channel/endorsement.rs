@@ -96,9 +96,9 @@ mod tests {
     #[test]
     fn records_of_earlier_versions_have_none() {
         let state = ChannelState { close_signed: true, ..ChannelState::default() };
-        let mut encoded = postcard::to_allocvec(&state).unwrap();
+        let mut encoded = postcard::to_vec(&state).unwrap();
         let newer = (&state.endorsements, state.penalty_msat, state.lost_claims_msat, state.risk, state.closing);
-        let newer = postcard::to_allocvec(&(newer, state.unpaid_push_msat)).unwrap();
+        let newer = postcard::to_vec(&(newer, state.unpaid_push_msat)).unwrap();
         assert_eq!(encoded.split_off(encoded.len() - newer.len()), newer);
         assert_eq!(postcard::from_bytes::<ChannelState>(&encoded).unwrap(), state);
     }

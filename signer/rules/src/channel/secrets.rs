@@ -83,10 +83,10 @@ mod tests {
     fn the_short_encoding_keeps_every_secret() {
         let seed = [7; 32];
         let mut secrets = RevealedSecrets::default();
-        assert_eq!(postcard::to_allocvec(&secrets).unwrap().len(), 1);
+        assert_eq!(postcard::to_vec(&secrets).unwrap().len(), 1);
         for number in 0..300 {
             assert!(secrets.add(number, build_commitment_secret(&seed, index(number))));
-            let encoded = postcard::to_allocvec(&secrets).unwrap();
+            let encoded = postcard::to_vec(&secrets).unwrap();
             assert!(encoded.len() < 10 * SLOT + 3, "{} bytes after {number}", encoded.len());
             let back: RevealedSecrets = postcard::from_bytes(&encoded).unwrap();
             assert!(back == secrets);

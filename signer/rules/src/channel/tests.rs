@@ -153,7 +153,7 @@ proptest! {
         let (state, model, _) = drive(&ops);
         // The record stays small, and survives its encoding.
         prop_assert!(state.fundings.iter().all(|funding| funding.counterparty.len() <= 3 && funding.holder.len() <= 2));
-        let encoded = postcard::to_allocvec(&state).unwrap();
+        let encoded = postcard::to_vec(&state).unwrap();
         prop_assert_eq!(postcard::from_bytes::<ChannelState>(&encoded).unwrap(), state);
         let _ = model;
     }

@@ -181,7 +181,7 @@ mod tests {
         let signers = PinnedRules::of(&rules);
         let mut former = signers.clone();
         former.ceilings.retain(|name, _| !NEWER.contains(&name.as_str()));
-        let stored: PinnedRules = postcard::from_bytes(&postcard::to_allocvec(&former).unwrap()).unwrap();
+        let stored: PinnedRules = postcard::from_bytes(&postcard::to_vec(&former).unwrap()).unwrap();
         stored.admit(&signers).unwrap();
         assert_eq!(stored.with(&stored.to_wire()).unwrap(), stored);
         let looser = RulesConfig { max_commitment_fee_sat: rules.max_commitment_fee_sat + 1, ..rules };

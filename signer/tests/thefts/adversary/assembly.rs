@@ -91,7 +91,7 @@ pub fn assemble(live: &mut Live, trial: &mut Trial, mut dice: u64, is_honest: bo
         let TxOut { script_pubkey, value } = &coin.output;
         let fits = |witness| {
             signed.input[index].witness = witness;
-            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &serialize(&signed), index).is_ok()
+            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &serialize(&signed), None, index).is_ok()
         };
         if !calls.iter().filter_map(|call| call(&request)).any(fits) {
             return None;

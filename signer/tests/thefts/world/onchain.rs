@@ -109,7 +109,7 @@ impl World {
             assert!(self.spender(*previous_output).is_none(), "{previous_output} is spent twice");
             // The coins of funding transactions are older than this chain.
             let Some(TxOut { value, script_pubkey }) = self.output(*previous_output) else { return };
-            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &encoded, index).unwrap();
+            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &encoded, None, index).unwrap();
             spent += *value;
         }
         assert!(transaction.output.iter().map(|output| output.value).sum::<Amount>() <= spent);

@@ -197,7 +197,7 @@ impl World {
             if sequence >> 31 == 0 && height + (sequence & 0xffff) > self.height + 1 {
                 return Err("non-BIP68-final".into());
             }
-            bitcoinconsensus::verify(output.script_pubkey.as_bytes(), output.value.to_sat(), &encoded, i)
+            bitcoinconsensus::verify(output.script_pubkey.as_bytes(), output.value.to_sat(), &encoded, None, i)
                 .map_err(|error| format!("input {i}: {error:?}"))?;
         }
         Ok(())

@@ -35,7 +35,7 @@ fn text(path: &Path) -> io::Result<String> {
 }
 
 fn parse(text: &str) -> Result<Vec<v1::Payout>, String> {
-    let (columns, rows) = [b'\t', b';', b',']
+    let (columns, rows) = (*b"\t;,")
         .into_iter()
         .find_map(|separator| table(text, separator))
         .ok_or("must begin with a header that has one column `address`, and one `amount_sat` or `amount_btc`")?;

@@ -402,7 +402,8 @@ fn a_channel_whose_commitment_is_refused_says_so_and_can_be_force_closed() {
             types.push(bump.is_some());
             let funding = world.channels[&id.0].funding;
             let TxOut { value, script_pubkey } = world.chain.lock().unwrap().output(&funding).unwrap();
-            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &serialize(&commitment), 0).unwrap();
+            bitcoinconsensus::verify(script_pubkey.as_bytes(), value.to_sat(), &serialize(&commitment), None, 0)
+                .unwrap();
             world.repeat_claims();
             world.commit_all();
             world.broadcast();

@@ -75,10 +75,9 @@ impl Seal {
     }
 
     pub fn open(&self, peer: &PublicKey, blob: &[u8]) -> Result<Packed, Unreadable> {
-        if blob.len() != BLOB {
+        let Some((nonce, sealed)) = blob.split_first_chunk::<NONCE>().filter(|_| blob.len() == BLOB) else {
             return Err(Unreadable::Length(blob.len()));
-        }
-        let (nonce, sealed) = blob.split_at(NONCE);
+        };
         let payload = Payload { msg: sealed, aad: &self.bound_to(peer) };
         self.cipher.decrypt(nonce.into(), payload).map(Packed).map_err(|_| Unreadable::Seal)
     }

@@ -154,7 +154,7 @@ fn a_registered_channel_knows_its_type() {
 #[test]
 fn stored_secrets_are_up_to_49_whole_slots_and_are_never_printed() {
     for (bytes, is_valid) in [(39, false), (40, true), (49 * 40, true), (50 * 40, false)] {
-        let secrets = postcard::from_bytes::<RevealedSecrets>(&postcard::to_allocvec(&vec![7u8; bytes]).unwrap());
+        let secrets = postcard::from_bytes::<RevealedSecrets>(&postcard::to_vec(&vec![7u8; bytes]).unwrap());
         let printed = secrets.ok().map(|secrets| format!("{secrets:?}"));
         assert_eq!(printed.as_deref(), is_valid.then_some("RevealedSecrets"), "{bytes} bytes");
     }

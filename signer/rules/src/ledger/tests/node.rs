@@ -148,7 +148,7 @@ impl Node {
     pub fn key(&self) -> Vec<u8> {
         let ledgers: Vec<_> = self.channels.iter().map(|channel| &channel.ledger).collect();
         let grants: Vec<_> = self.grants.values().filter(|it| it.count() > 0).map(|it| &**it).collect();
-        postcard::to_allocvec(&(ledgers, grants, self.spent_msat())).unwrap()
+        postcard::to_vec(&(ledgers, grants, self.spent_msat())).unwrap()
     }
 }
 

@@ -194,7 +194,7 @@ fn history(found: &[(State, usize, String)], mut at: usize) -> String {
 /// Equal states have equal keys.
 fn key(state: &State) -> Vec<u8> {
     let State { node, live, known, ours_msat } = state;
-    postcard::to_allocvec(&(node.key(), live, known, ours_msat)).unwrap()
+    postcard::to_vec(&(node.key(), live, known, ours_msat)).unwrap()
 }
 
 /// The search proves nothing unless it reaches enough states.
