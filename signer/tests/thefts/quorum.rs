@@ -56,8 +56,15 @@ impl Treasury {
     }
 
     pub fn of(world: World, delay_s: u64) -> Self {
-        let key =
-            |name| (name, FileKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap());
+        let key = |name| {
+            (
+                name,
+                FileKey::from_pem(
+                    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem().as_bytes(),
+                )
+                .unwrap(),
+            )
+        };
         let keys = PEOPLE.into_iter().chain(["gateway", "forged"]).map(key).collect();
         let treasury = Self { world, keys, coins: Cell::new(0) };
         let all = [&PEOPLE[..], &["gateway"]].concat();

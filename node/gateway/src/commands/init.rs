@@ -8,7 +8,7 @@ use std::{
 };
 
 use holdfast_ops::exit::Exit;
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::pki_types::ServerName;
 use time::{Duration, OffsetDateTime};
 use zeroize::Zeroizing;
@@ -68,7 +68,7 @@ fn self_signed(hosts: Vec<String>) -> Result<(String, Zeroizing<String>), rcgen:
     params.not_before = OffsetDateTime::now_utc() - Duration::days(1);
     params.not_after = params.not_before + Duration::days(3650);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let key = KeyPair::generate()?;
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     Ok((params.self_signed(&key)?.pem(), Zeroizing::new(key.serialize_pem())))
 }
 
@@ -80,4 +80,15 @@ fn create(file: &Path, content: &str, mode: u32) -> Result<String, Failure> {
     };
     write().map_err(|error| (Exit::CannotCreate, format!("cannot create {}: {error}", file.display())))?;
     Ok(format!("created {}\n", file.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gateways_key_is_on_the_curve_that_lnd_uses() {
+        let (_, key) = self_signed(Vec::new()).unwrap();
+        assert_eq!(KeyPair::from_pem(&key).unwrap().algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
 }

@@ -263,7 +263,10 @@ fn of_operators(side: &Side, operator: &Operator) -> Vec<Valid> {
 fn of_approvers(side: &Side) -> Vec<Valid> {
     use holdfast_proto::quorum::{ApprovalKey, Ballot, FileKey};
 
-    let key = FileKey::from_pem(rcgen::KeyPair::generate().unwrap().serialize_pem().as_bytes()).unwrap();
+    let key = FileKey::from_pem(
+        rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap().serialize_pem().as_bytes(),
+    )
+    .unwrap();
     let one = Some(v1::Quorum { approvals: 1, of: vec!["a".into()], delay_s: 0 });
     let policy = Some(v1::Policy {
         approvers: [("a".into(), key.public_key().unwrap())].into(),

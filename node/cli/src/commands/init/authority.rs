@@ -10,7 +10,7 @@ use std::{
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{identity::Role, pki, tls::Credentials};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair};
+use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, KeyPair, PKCS_ECDSA_P256_SHA256};
 use time::OffsetDateTime;
 use tokio_rustls::rustls::{
     client::verify_server_name,
@@ -328,9 +328,21 @@ fn days_left(certificate: &Path) -> Result<Option<u64>, Failure> {
 fn self_signed(hosts: &[String]) -> Result<(String, KeyPair), rcgen::Error> {
     let others = hosts.iter().map(String::as_str).filter(|host| *host != "localhost");
     let names: Vec<_> = others.chain(["localhost", "127.0.0.1", "::1"]).map(String::from).collect();
-    let (mut params, now, pair) = (CertificateParams::new(names)?, OffsetDateTime::now_utc(), KeyPair::generate()?);
+    let (mut params, now, pair) =
+        (CertificateParams::new(names)?, OffsetDateTime::now_utc(), KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?);
     params.distinguished_name.push(DnType::CommonName, "Holdfast gateway");
     (params.not_before, params.not_after) = (now - DAY, now + 3650 * DAY);
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
     Ok((params.self_signed(&pair)?.pem(), pair))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gateways_key_is_on_the_curve_that_lnd_uses() {
+        let (_, key) = self_signed(&[]).unwrap();
+        assert_eq!(key.algorithm(), &PKCS_ECDSA_P256_SHA256);
+    }
 }
