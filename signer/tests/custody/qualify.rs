@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use super::suite::wait_for;
-use crate::support::{MODULE, PIN, compile, configure_softhsm, init_token, write_private};
+use crate::support::{MODULE, PIN, compile, configure_softhsm, init_token, libraries, write_private};
 
 /// A token, and a configuration for it. The confinement allows only the folder `hsm`.
 struct Site(tempfile::TempDir);
@@ -95,6 +95,7 @@ fn denials<'a>(report: &'a Value, field: &str) -> Vec<&'a str> {
 #[test]
 fn softhsm_will_do_and_keeps_only_the_keys_that_it_had() {
     let site = Site::new(None);
+    site.confine(&format!("read_paths = {:?}\n", libraries::outside_the_system(MODULE)));
     let report = site.qualify();
     assert!(report["qualified"] == true && report["identity"] == "token", "{report}");
     assert_eq!(denials(&report, "what"), [""; 0]);

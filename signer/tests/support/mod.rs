@@ -1,5 +1,6 @@
 //! What several groups of tests share: a [`Site`] for the real program, tokens, and child processes.
 
+pub mod libraries;
 mod site;
 
 use std::{

@@ -1,6 +1,9 @@
 //! Sets up a signer as the page of each device says, with the configuration that we ship for it, and receives a payment.
 //! The wrapper around SoftHSM imitates the device.
 
+#[path = "../../../signer/tests/support/libraries.rs"]
+mod libraries;
+
 use std::{fs, path::Path, process::Command};
 
 use bitcoin::Amount;
@@ -80,6 +83,9 @@ fn plug_in(scene: &Scene, device: &str, controls: &Path) {
         _ => line.replace("\"/", &format!("\"{}/", root.display())) + "\n",
     };
     let tables: String = shipped.split_once("[custody]").unwrap().1.lines().map(here).collect();
+    let for_softhsm = libraries::outside_the_system(holdfast_local::softhsm::MODULE);
+    let for_softhsm: String = for_softhsm.iter().map(|library| format!("{library:?}, ")).collect();
+    let tables = tables.replace("read_paths = [", &format!("read_paths = [{for_softhsm}"));
     let ours = fs::read_to_string(scene.signer().configuration()).unwrap();
     let (before, _) = ours.split_once("[custody]").unwrap();
     fs::write(scene.signer().configuration(), format!("{before}[custody]{tables}")).unwrap();
