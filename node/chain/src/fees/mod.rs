@@ -75,6 +75,8 @@ pub struct FeeEstimates {
     most_for_anchors: AtomicU32,
     /// See [`Self::hold_anchors`].
     ceiling_for_anchors: AtomicU32,
+    /// The last change of the rates before which [`Self::anchors_lag`] was true.
+    lagged_at: RwLock<Option<Instant>>,
 }
 
 impl FeeEstimates {
@@ -85,6 +87,7 @@ impl FeeEstimates {
             inherited: RwLock::default(),
             most_for_anchors: u32::MAX.into(),
             ceiling_for_anchors: u32::MAX.into(),
+            lagged_at: RwLock::default(),
         }
     }
 
@@ -101,6 +104,7 @@ impl FeeEstimates {
     }
 
     pub fn update(&self, reports: &FeeReports) {
+        self.note_lag();
         let mut market = self.market.write().unwrap_or_else(PoisonError::into_inner);
         *market = Some(Market::new(reports, market.as_ref()));
     }
@@ -142,19 +146,32 @@ impl FeeEstimates {
     }
 
     /// Whether our commitments with anchors get a lower rate than peers may demand, as in the first blocks of a spike.
-    pub fn anchors_lag(&self) -> bool {
+    fn anchors_lag(&self) -> bool {
         let Market { floor, slow, .. } = self.market();
         let demanded = for_anchors(floor.now, slow.now).min(MAX_FEE_RATE);
         self.get_est_sat_per_1000_weight(ConfirmationTarget::AnchorChannelFee) < demanded
     }
 
+    /// Whether [`Self::anchors_lag`] was true at any moment from `since` until now.
+    pub fn anchors_have_lagged(&self, since: Instant) -> bool {
+        self.anchors_lag() || *self.lagged_at.read().unwrap_or_else(PoisonError::into_inner) >= Some(since)
+    }
+
+    fn note_lag(&self) {
+        if self.anchors_lag() {
+            *self.lagged_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+        }
+    }
+
     /// Keeps our commitments with anchors at or below this rate, unless [`Self::least_for_anchors`] is higher.
     pub fn limit_anchors(&self, most: u32) {
+        self.note_lag();
         self.most_for_anchors.store(most, Ordering::Relaxed);
     }
 
     /// Keeps our commitments with anchors at or below this rate, whatever the floor demands.
     pub fn hold_anchors(&self, ceiling: u32) {
+        self.note_lag();
         self.ceiling_for_anchors.store(ceiling, Ordering::Relaxed);
     }
 
@@ -385,6 +402,21 @@ mod tests {
         assert_eq!([u32::MAX, sat_per_vb(160), sat_per_vb(100)].map(rates), [[400, 600], [160, 600], [125, 600]]);
         fees.hold_anchors(sat_per_vb(110));
         assert_eq!([u32::MAX, sat_per_vb(100)].map(rates), [[110, 600]; 2]);
+    }
+
+    #[test]
+    fn a_lag_is_remembered_however_it_ends() {
+        let ends: [fn(&FeeEstimates); 2] =
+            [|fees| fees.limit_anchors(u32::MAX), |fees| fees.update(&reports(&[(1, 2)]))];
+        for end in ends {
+            let (fees, began) = (FeeEstimates::new(Network::Bitcoin), Instant::now());
+            fees.update(&reports(&[(1, 60)]));
+            fees.limit_anchors(sat_per_vb(10));
+            assert!(fees.anchors_lag());
+            end(&fees);
+            assert!(!fees.anchors_lag() && fees.anchors_have_lagged(began));
+            assert!(!fees.anchors_have_lagged(Instant::now() + Duration::from_secs(1)));
+        }
     }
 
     #[test]

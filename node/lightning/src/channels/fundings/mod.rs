@@ -13,6 +13,7 @@ mod record;
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::{Duration, Instant},
 };
 
 use bitcoin::{Amount, FeeRate, Network, OutPoint, Psbt, ScriptBuf, TxOut, secp256k1::PublicKey};
@@ -42,6 +43,8 @@ use crate::ldk::{ChainMonitor, ChannelManager};
 const NAMESPACE: &str = "fundings";
 const FORMER_NAMESPACE: &str = "funding";
 const COMMITMENT_RATE_LOW: &str = "commitment-rate-low";
+/// How long a peer may take to decline a channel, and to accept the next proposal.
+const NEGOTIATION: Duration = Duration::from_secs(30);
 
 pub struct Fundings {
     parts: FundingParts,
@@ -188,7 +191,9 @@ impl Fundings {
         let is_downgraded = |channel: &ChannelDetails| {
             !has_anchors(channel) && channel.counterparty.features.supports_anchors_zero_fee_htlc_tx()
         };
-        self.parts.fees.anchors_lag()
+        // The rate may have caught up since we proposed the channel.
+        let now = Instant::now();
+        self.parts.fees.anchors_have_lagged(now.checked_sub(NEGOTIATION).unwrap_or(now))
             && self.parts.manager.list_channels().iter().any(|it| it.channel_id == id && is_downgraded(it))
     }
 
