@@ -23,7 +23,7 @@ async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
     scene.open_channel_between(alice, bob, 8_000_000).await?;
     let (home, rest) = (scene.folder().join("bos"), Rest::with_role(&gateway, "read", &[])?);
     let cert = hex::encode(fs::read(gateway.certificate())?);
-    let login = json!({ "socket": gateway.address(), "cert": cert, "macaroon": gateway.token("spend", &[])? });
+    let login = json!({ "socket": super::by_name(&gateway), "cert": cert, "macaroon": gateway.token("spend", &[])? });
     fs::create_dir_all(home.join("holdfast"))?;
     fs::write(home.join("holdfast/credentials.json"), login.to_string())?;
 

@@ -46,7 +46,8 @@ impl LnService {
     pub async fn start(scene: &Scene, gateway: &Gateway, library: &str, packages: &str) -> Result<Self> {
         let (port, file) = (Port::lease()?, scene.folder().join(format!("{library}.json")));
         let cert = hex::encode(fs::read(gateway.certificate())?);
-        let login = json!({ "socket": gateway.address(), "cert": cert, "macaroon": gateway.token("spend", &[])? });
+        let login =
+            json!({ "socket": super::by_name(gateway), "cert": cert, "macaroon": gateway.token("spend", &[])? });
         fs::write(&file, login.to_string())?;
         let launch = Launch::new("node", [SCRIPT, library, &file.display().to_string(), &port.number().to_string()]);
         let process = Process::new(library, launch.env("NODE_PATH", format!("{packages}/node_modules")), scene.logs());

@@ -170,3 +170,8 @@ async fn arrives(scene: &Scene, invoice: &str, status: PaymentStatus) -> Result<
     };
     holdfast_local::wait::wait_for("bob's payment", 3 * PROMPT, has_arrived).await
 }
+
+/// On Node.js 26, older versions of `@grpc/grpc-js` cannot connect to an IP address.
+fn by_name(gateway: &holdfast_local::Gateway) -> String {
+    gateway.address().replace("127.0.0.1", "localhost")
+}
