@@ -48,9 +48,11 @@ pub fn one_line(error: &dyn Error) -> String {
     let mut parts: Vec<String> = Vec::new();
     let mut next = Some(error);
     while let Some(error) = next {
-        // The SDK's message for an unusable endpoint quotes the whole request, which may contain a secret.
-        let may_quote_request = error.source().is_some_and(|cause| cause.is::<HttpError>());
-        let part = if may_quote_request { ENDPOINT_HINT.into() } else { printable(&error.to_string()) };
+        // The SDK's message for an unusable endpoint can quote the whole request, which may contain a secret.
+        let text = error.to_string();
+        let is_about_endpoint =
+            text.starts_with("failed to apply endpoint") || error.source().is_some_and(|cause| cause.is::<HttpError>());
+        let part = if is_about_endpoint { ENDPOINT_HINT.into() } else { printable(&text) };
         // Many errors repeat their cause.
         if !part.is_empty() && !parts.last().is_some_and(|last| last.contains(&part)) {
             parts.push(part);

@@ -92,8 +92,11 @@ impl Session {
         let region = region(access, resource, profile.as_deref()).await?;
         let attempt = LONGEST_ATTEMPT.min(access.timeout / 3);
         // Pinned, so that an update of the SDK does not change its behaviour.
-        let mut loader = aws_config::defaults(BehaviorVersion::v2026_12_14())
+        #[expect(deprecated, reason = "the newest version retries with expired credentials until our deadline")]
+        let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12())
             .app_name(AppName::new("holdfast-signer").map_err(|e| CustodyError::Wrong(e.to_string()))?)
+            // With a wrong clock, the SDK would retry a real denial until our deadline, and hide its cause.
+            .disable_clock_skew_correction(true)
             .region(Region::new(region))
             .http_client(environment::http_client()?)
             .retry_config(

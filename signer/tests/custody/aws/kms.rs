@@ -171,6 +171,19 @@ fn the_key_is_pinned_when_the_seed_is_sealed() {
     });
 }
 
+#[test]
+fn a_wrong_clock_does_not_hide_a_denial() {
+    with_aws(|world| {
+        let (data_dir, config) = (world.directory("data"), world.kms(&world.moto.key()));
+        let node_id = init(&config, &data_dir).unwrap().identity().public_key();
+        world.proxy.calls();
+        world.proxy.fail_always(Fault::DeniedLongAgo);
+        let refusal = open(&config, &data_dir, &node_id).map(|_| ()).unwrap_err().to_string();
+        assert!(refusal.contains("needs kms:Decrypt"), "{refusal}");
+        assert_eq!(world.proxy.names(), ["Decrypt"]);
+    });
+}
+
 /// Each error is explained on one line. The signer does not retry these calls, because that would not help.
 #[test]
 fn errors_of_kms_are_explained() {

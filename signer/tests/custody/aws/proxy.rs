@@ -23,6 +23,8 @@ use super::http;
 pub enum Fault {
     /// An error in the form that AWS returns.
     Answer { status: u16, code: &'static str, message: &'static str },
+    /// A denial from a server whose clock is years behind ours.
+    DeniedLongAgo,
     /// An HTTP status without a body, as from a load balancer.
     Bare(u16),
     /// No answer, ever.
@@ -133,6 +135,10 @@ async fn handle(
         Some(Fault::CutOff) => {
             let pieces = [Ok("{\"Plaintext\":"), Err(io::Error::other("cut off"))];
             Response::new(Body::from_stream(tokio_stream::iter(pieces)))
+        }
+        Some(Fault::DeniedLongAgo) => {
+            let answer = Response::builder().status(400).header("date", "Wed, 01 Jan 2020 00:00:00 GMT");
+            answer.body(r#"{"__type":"AccessDeniedException"}"#.into()).unwrap()
         }
         Some(Fault::Answer { status, code, message }) => {
             let body = serde_json::json!({ "__type": code, "message": message }).to_string();
