@@ -84,7 +84,8 @@ impl Sealer {
         if !bool::from(self.mac(expected, kind, number, content).ct_eq(mac)) {
             return Err(damaged("is not authentic: it was changed, or belongs to another seed"));
         }
-        let (content, rest) = postcard::take_from_bytes(content).map_err(|error| damaged(&error.to_string()))?;
+        let (content, rest) = postcard::take_from_bytes(content)
+            .map_err(|error| damaged(&format!("is authentic, but this version cannot read it ({error})")))?;
         match rest.is_empty() {
             true => Ok(Opened { number, content, mac: *mac }),
             false => Err(damaged("has bytes after its end")),
