@@ -10,6 +10,7 @@ use chacha20poly1305::{
     XChaCha20Poly1305,
     aead::{Aead, KeyInit, Payload},
 };
+use cipher as _;
 use holdfast_signer_keys::{Seed, error::CustodyError, random};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -409,10 +410,11 @@ fn fail(path: &Path, why: impl std::fmt::Display) -> CustodyError {
 mod tests {
     use super::*;
 
-    /// The cipher wipes its copy of the key only with its feature `zeroize`.
+    /// The cipher wipes its key and its key stream only with the feature `zeroize` of two crates.
     const _: fn() = || {
         fn is_wiped<T: zeroize::ZeroizeOnDrop>() {}
         is_wiped::<XChaCha20Poly1305>();
+        is_wiped::<chacha20::XChaCha20>();
     };
 
     fn samples() -> [SealedSeed; 6] {

@@ -10,6 +10,7 @@ use chacha20poly1305::{
     XChaCha20Poly1305,
     aead::{Aead, KeyInit, Payload},
 };
+use cipher as _;
 use lightning::{chain::transaction::OutPoint, ln::types::ChannelId, sign::PeerStorageKey};
 use zeroize::Zeroizing;
 
