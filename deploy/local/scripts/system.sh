@@ -27,7 +27,7 @@ give_up() { # give_up <exit code> <why>
 to_build() {
   local found oldest
   oldest=$(sed -n 's/^rust-version = "\(.*\)"/\1/p' "$scripts/../../../Cargo.toml")
-  found=$(${CARGO:-cargo} --version) || { echo 'cargo does not run: install Rust, for example with rustup' >&2; exit 69; }
+  found=$(MAKEFLAGS='' ${CARGO:-cargo} --version) || { echo 'cargo does not run: install Rust, for example with rustup' >&2; exit 69; }
   if ! printf '%s\n' "cargo $oldest" "$found" | sort --version-sort --check=quiet; then
     echo "$found is too old: install Rust $oldest or newer with rustup, or run 'rustup update'" >&2
     exit 69
