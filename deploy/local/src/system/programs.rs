@@ -29,16 +29,17 @@ impl Programs {
         }
     }
 
-    /// Looks in the folder of the running program and above it, because cargo puts tests into `build/PACKAGE/HASH/out/`.
+    /// Looks beside the running program. For a test, which cargo puts into `build/PACKAGE/HASH/out/`, it looks above that.
     /// `HOLDFAST_PROGRAMS` names another folder, such as that of a release build.
     pub fn find() -> Result<Self> {
         if let Some(folder) = env::var_os("HOLDFAST_PROGRAMS") {
             return Ok(Self::in_folder(Path::new(&folder)));
         }
         let exe = env::current_exe().context("the path of this program")?;
-        let folders: Vec<&Path> = exe.ancestors().skip(1).take(5).collect();
+        let is_test = exe.parent().is_some_and(|folder| folder.ends_with("out"));
+        let folder = exe.ancestors().nth(if is_test { 5 } else { 1 });
         let find = |name: &str| {
-            let found = folders.iter().map(|folder| folder.join(name)).find(|path| path.is_file());
+            let found = folder.map(|folder| folder.join(name)).filter(|path| path.is_file());
             match found {
                 Some(path) => Ok(path),
                 None => bail!("{name} is not beside {}: run 'cargo build --workspace --bins' first", exe.display()),
