@@ -12,11 +12,12 @@ use tonic::Status;
 use super::{
     imported::{self, Found},
     invoices::{invoice, with_channels},
-    payments::{about, whole},
+    payments::{about, read_ahead, whole},
     proto::lnrpc,
 };
 use crate::{
     confirmed::Confirmed,
+    feed::Entry,
     gateway::{Call, ShortIds},
     methods::Answers,
 };
@@ -119,19 +120,19 @@ impl Stream<'_> {
     async fn follow(mut self) -> Result<(), Status> {
         let mut owed = self.events.awaited_hashes();
         loop {
-            for entry in self.call.visible(self.events.next().await?).await? {
+            let entries = self.call.visible(self.events.next().await?).await?;
+            read_ahead(self.call, &entries, adds_or_settles).await?;
+            for entry in entries {
                 if let Some(Subject::Imported(late)) = &entry.event.subject {
                     if self.imported == 0 {
                         self.imported = late.first_settle_index.saturating_sub(1);
                     }
                     self.send_imported(late.last_settle_index).await?;
                 }
-                let is_added = entry.event.kind() == v1::EventKind::PaymentCreated;
-                if about(&entry, Inbound).is_none()
-                    || !is_added && entry.event.kind() != v1::EventKind::PaymentSucceeded
-                {
+                if !adds_or_settles(&entry) {
                     continue;
                 }
+                let is_added = entry.event.kind() == v1::EventKind::PaymentCreated;
                 let payment = whole(self.call, &entry).await?;
                 if is_added && payment.sequence > self.added {
                     let open = v1::Payment { status: PaymentStatus::Pending.into(), expired: false, ..payment.clone() };
@@ -142,6 +143,11 @@ impl Stream<'_> {
             }
         }
     }
+}
+
+fn adds_or_settles(entry: &Entry) -> bool {
+    about(entry, Inbound).is_some()
+        && matches!(entry.event.kind(), v1::EventKind::PaymentCreated | v1::EventKind::PaymentSucceeded)
 }
 
 async fn find_imported(call: &Call, start: Imported, limit: i32) -> Result<Found<lnrpc::Invoice>, Status> {

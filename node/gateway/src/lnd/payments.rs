@@ -1,8 +1,8 @@
 //! Shows and follows outbound payments.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use futures::future::join_all;
+use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
 use tokio::time::timeout;
 use tonic::{Code, Status};
@@ -24,6 +24,9 @@ use crate::{
     methods::Answers,
     submit::bursts,
 };
+
+/// How many payments a stream asks the leader for at the same time.
+const READ_AT_ONCE: usize = 64;
 
 pub async fn find(call: &Call, payment_id: String, direction: PaymentDirection) -> Result<Option<v1::Payment>, Status> {
     let request = v1::GetPaymentRequest { payment_id, direction: direction.into(), ..Default::default() };
@@ -57,6 +60,13 @@ pub async fn whole<'a>(call: &Call, entry: &'a Entry) -> Result<&'a v1::Payment,
     entry.payment.get_or_try_init(read).await
 }
 
+/// Fetches the payments of the wanted events concurrently, so that [`whole`] has them. A busy node makes events faster than
+/// it answers one lookup after another.
+pub async fn read_ahead(call: &Call, entries: &[Arc<Entry>], is_wanted: impl Fn(&Entry) -> bool) -> Result<(), Status> {
+    let reads: Vec<_> = entries.iter().filter(|entry| is_wanted(entry)).map(|entry| whole(call, entry)).collect();
+    stream::iter(reads).buffer_unordered(READ_AT_ONCE).try_collect::<Vec<_>>().await.map(drop)
+}
+
 pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers: Answers) -> Result<(), Status> {
     let hash = convert::hash("payment_hash", &request.payment_hash)?;
     let mut events = call.gateway.feed.follow_payment(&hash, Outbound).await?;
@@ -80,23 +90,24 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
 }
 
 pub async fn track_all(call: Call, request: routerrpc::TrackPaymentsRequest, answers: Answers) -> Result<(), Status> {
+    let is_wanted = |entry: &Entry| {
+        about(entry, Outbound).is_some_and(|then| match then.status() {
+            PaymentStatus::Pending => !request.no_inflight_updates,
+            // One that failed at once has two events.
+            _ => entry.event.kind() != v1::EventKind::PaymentCreated,
+        })
+    };
     let mut events = call.gateway.feed.subscribe().await?;
     loop {
         let entries = call.visible(events.next().await?).await?;
         for burst in bursts(&entries) {
+            read_ahead(&call, burst, is_wanted).await?;
             let (mut updates, mut retries) = (Vec::new(), Vec::new());
-            for entry in burst {
+            for entry in burst.iter().filter(|entry| is_wanted(entry)) {
                 let Some(then) = about(entry, Outbound) else { continue };
-                let is_wanted = match then.status() {
-                    PaymentStatus::Pending => !request.no_inflight_updates,
-                    // One that failed at once has two events.
-                    _ => entry.event.kind() != v1::EventKind::PaymentCreated,
-                };
-                if is_wanted {
-                    let v1::Payment { invoice, parts, .. } = whole(&call, entry).await?.clone();
-                    updates.push(payment(&v1::Payment { invoice, parts, ..then.clone() }, None));
-                    retries.push(call.gateway.retry_of(&entry.event));
-                }
+                let v1::Payment { invoice, parts, .. } = whole(&call, entry).await?.clone();
+                updates.push(payment(&v1::Payment { invoice, parts, ..then.clone() }, None));
+                retries.push(call.gateway.retry_of(&entry.event));
             }
             call.pay_for(burst).await;
             for (retry, update) in join_all(retries).await.into_iter().zip(updates) {
