@@ -1,6 +1,7 @@
 //! Streams go on through a takeover, and resume after a gateway's end.
 
 use anyhow::{Context, Result};
+use futures::future::try_join_all;
 use holdfast_softhsm_tests::{
     Scene,
     rest::{Lines, Rest, number, text, until_state},
@@ -15,6 +16,27 @@ async fn succeeded(events: &mut Lines) -> Result<(i64, String)> {
             return Ok((number(&data["event"]["payment"]["amount_msat"]), text(&data["cursor"]).to_owned()));
         }
     }
+}
+
+/// The gateway looks the invoices of a burst up concurrently, in groups that are smaller than this burst.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_burst_of_invoices_comes_whole_and_in_order() -> Result<()> {
+    let scene = Scene::with_channels().await?;
+    let gateway = scene.start_gateway("gateway", "").await?;
+    let rest = Rest::with_role(&gateway, "invoice", &[])?;
+    let add = async |sat: i64| rest.ok("POST /v1/invoices", json!({ "value": sat })).await;
+    let route = format!("GET /v1/invoices/subscribe?add_index={}", text(&add(1).await?["add_index"]));
+    // The stream's head comes with its first message.
+    add(2).await?;
+    let mut invoices = rest.open(&route, Value::Null).await?;
+    assert_eq!(number(&invoices.result().await?["value"]), 2);
+
+    let mut burst = try_join_all((1000..1100).map(add)).await?;
+    burst.sort_by_key(|invoice| number(&invoice["add_index"]));
+    for invoice in burst {
+        assert_eq!(invoices.result().await?["payment_request"], invoice["payment_request"]);
+    }
+    Ok(())
 }
 
 pub async fn miss_nothing(scene: &Scene) -> Result<()> {
