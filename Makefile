@@ -30,6 +30,8 @@ BUILT := $(or $(CARGO_TARGET_DIR),target)
 SAME_FEATURES := $(patsubst %,--package=holdfast-%,cli gateway node softhsm-tests)
 # With OPTIMIZE=no, a check uses the build of `make test`, because a short one gains less than the compiler takes.
 OPTIMIZED = $(filter-out no,$(or $(OPTIMIZE),yes))
+# Optimises these crates in a debug build.
+OPTIMIZING = $(foreach crate,$(1),--config profile.dev.package.holdfast-$(crate).opt-level=2)
 
 # A first build is faster without incremental compilation. If you edit the code, export CARGO_INCREMENTAL=1.
 export CARGO_INCREMENTAL ?= 0
@@ -182,7 +184,7 @@ mutants: system-build
 # The thefts under a bound then run again, against a signer without its cover rules.
 SEARCH = env HOLDFAST_SEED=$(or $(SEED),1) HOLDFAST_RUNS=$(or $(RUNS),1000000000) HOLDFAST_MINUTES=$(or $(MINUTES),20) \
 	HOLDFAST_THREADS=$(or $(THREADS),$$(nproc)) HOLDFAST_STOPS=$(or $(STOPS),4) \
-	$(CARGO) test $(foreach crate,$(if $(OPTIMIZED),signer signer-guard signer-keys signer-rules signer-watchtower),--config profile.dev.package.holdfast-$(crate).opt-level=2) \
+	$(CARGO) test $(if $(OPTIMIZED),$(call OPTIMIZING,signer signer-guard signer-keys signer-rules signer-watchtower)) \
 	--workspace --test signer -- --nocapture --test-threads $(or $(JOBS),1)
 adversary: system-build bitcoind
 	$(SEARCH) --include-ignored thefts::adversary::
@@ -334,13 +336,14 @@ BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst
 bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, aged, gateway, history, routing, light, steady, pair, trace or others. The last nine run only if you name them.
+# signatures, custody, aged, gateway, history, invoices, routing, light, steady, pair, trace or others. The last ten run only if you name them.
 # `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL,
 # and `light` ROUNDS. Both need an LND with the build tag kvdb_postgres, and take BESIDE=folder with the programs of another build.
 # `pair` needs any LND, and takes ROUNDS, the COUNT of payments in each, their SAT, and BESIDE.
+# `invoices` takes their RATE and MINUTES. At the default of 240 a second, it needs 8 GB of memory and 10 GB of disk.
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, its RATE, and the DEPOSITS of the step `ages`.
-bench: $(if $(filter routing,$(ONLY)),system-build,system-bench bitcoind moto)
-ifeq ($(filter signatures custody gateway history routing light steady pair trace others,$(ONLY)),)
+bench: $(if $(filter invoices routing,$(ONLY)),system-build,system-bench bitcoind moto)
+ifeq ($(filter signatures custody gateway history invoices routing light steady pair trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
 		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE)) \
@@ -359,6 +362,11 @@ ifeq ($(ONLY),gateway)
 endif
 ifeq ($(ONLY),history)
 	@$(CARGO) test --quiet --release --workspace --test signer -- --ignored --nocapture measure_a_long_history
+endif
+ifeq ($(ONLY),invoices)
+	@$(if $(RATE),HOLDFAST_RATE=$(RATE)) $(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) \
+		$(CARGO) test --quiet $(call OPTIMIZING,signer-guard signer-rules) $(SAME_FEATURES) --package holdfast-signer-guard --lib \
+		-- --ignored --nocapture tests::full_catalogs::
 endif
 ifeq ($(ONLY),routing)
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \

@@ -3,6 +3,7 @@
 
 mod archived;
 mod attempts;
+mod full_catalogs;
 mod hostile;
 mod month;
 mod reserved;

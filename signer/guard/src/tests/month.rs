@@ -44,10 +44,6 @@ fn p9_a_month_fills_no_small_quota() {
 #[test]
 #[ignore = "it makes 39 million payments and invoices: run `make month-test`"]
 fn p9_a_month_at_a_steady_rate_fills_no_record() {
-    let setting = |name: &str, default: u32| match std::env::var(format!("HOLDFAST_{name}")) {
-        Ok(text) => text.parse().ok().filter(|it| *it > 0).unwrap_or_else(|| panic!("{name} must be a number above 0")),
-        Err(_) => default,
-    };
     let rate = setting("RATE", USUAL_RATE);
     // A sample makes only every nth payment. It shows that the records stop growing, but not that the full rate fits.
     let sample = setting("SAMPLE", 1);
@@ -59,6 +55,13 @@ fn p9_a_month_at_a_steady_rate_fills_no_record() {
     assert!(per_hour > 0, "SAMPLE={sample} leaves no payments of RATE={rate}: lower it");
     println!("{per_hour} payments and invoices an hour, with max_records_mb = {records_mb}");
     run_month(records_mb, 24, per_hour);
+}
+
+pub(super) fn setting(name: &str, default: u32) -> u32 {
+    match std::env::var(format!("HOLDFAST_{name}")) {
+        Ok(text) => text.parse().ok().filter(|it| *it > 0).unwrap_or_else(|| panic!("{name} must be a number above 0")),
+        Err(_) => default,
+    }
 }
 
 fn run_month(records_mb: u32, steps_a_day: u64, per_step: u64) {
@@ -105,13 +108,16 @@ fn size(books: &dyn Books) -> usize {
 
 /// Makes a deposit, an unpaid invoice and a withdrawal in turn.
 fn trade(books: &mut dyn Books, number: u64) -> Result<(), Refusal> {
-    let hash = hash(number);
-    if number % 3 == 2 {
-        return withdraw(books, hash, true);
+    match number % 3 {
+        2 => withdraw(books, hash(number), true),
+        turn => invoice(books, hash(number), turn == 0),
     }
+}
+
+pub(super) fn invoice(books: &mut dyn Books, hash: Digest, is_paid: bool) -> Result<(), Refusal> {
     let until_ms = books.now_ms() + HOUR_MS + 15 * DAY_MS;
     receipts::expect(books, &hash, MSAT, until_ms)?;
-    if number.is_multiple_of(3) {
+    if is_paid {
         receipts::record(books, &hash, MSAT);
     }
     Ok(())
