@@ -114,12 +114,13 @@ async fn serve(
         // A dropped sender means shutdown as well.
         async move { drop(stopped.changed().await) }
     };
+    // Whoever finds the signer ready must be able to connect.
+    let listener = bind(config.listen).await?;
     if let Some(address) = config.health_listen {
         let (listener, names) = (bind(address).await?, config.health_names.clone());
         let login = Login::load(address, &config.tls.key, SIGNER_TOKEN);
         tokio::spawn(health::serve(core.clone(), credentials.clone(), listener, names, login, until_stopped()));
     }
-    let listener = bind(config.listen).await?;
     confined.seal()?;
     let status = core.status();
     let node_id = hex::encode(&status.node_id);

@@ -186,7 +186,15 @@ impl Signers {
         static CALL: LazyLock<Call> = LazyLock::new(|| Call::new("get_node_info"));
         let asked = Instant::now();
         self.choice().looks_at(signer, asked);
-        let answer = self.all[signer].send(&CALL, Arc::new(v1::GetNodeInfoRequest {}), None);
+        let ask = || self.all[signer].send(&CALL, Arc::new(v1::GetNodeInfoRequest {}), None);
+        let answer = async {
+            match ask().await {
+                // If a call is given up while it connects, tonic hands that attempt's failure to the next call, however
+                // much later it comes.
+                Err(Error::Unavailable { .. }) if asked.elapsed() < LOOK => ask().await,
+                answer => answer,
+            }
+        };
         if self.count() == 1 {
             let info: v1::GetNodeInfoResponse = answer.await?;
             if !info.not_ready_reason.is_empty() {

@@ -88,6 +88,19 @@ fn only_the_first_call_waits_for_a_frozen_signer() {
     ask();
 }
 
+#[tokio::test]
+async fn a_signer_that_is_back_is_not_blamed_for_a_connection_that_failed_earlier() {
+    let mut cluster = Cluster::start();
+    let client = cluster.client(&[0, 1]);
+    let first = client.signers().next().unwrap();
+    // The client gives up on this call in the middle of the handshake.
+    cluster.freeze(0);
+    first.info().await.unwrap_err();
+    cluster.kill(0);
+    cluster.restart(0);
+    first.info().await.unwrap();
+}
+
 #[test]
 fn losing_both_signers_is_a_pause() {
     let mut cluster = Cluster::start();
