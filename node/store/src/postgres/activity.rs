@@ -23,12 +23,12 @@ const DEPARTURES: &str = "holdfast_departures";
 /// A frozen replica keeps its session, but falls silent. Postgres may hide that from another role.
 const ACTIVITY: &str = "WITH sessions AS (SELECT * FROM pg_stat_activity WHERE datname = current_database()),
         locks AS (SELECT * FROM pg_locks)
-    SELECT set_config('application_name', $1 || $2, false),
+    SELECT set_config('application_name', $1::text || $2::text, false),
         EXISTS (SELECT FROM locks JOIN sessions USING (pid)
             WHERE locktype = 'relation' AND NOT granted AND application_name = $3) AS leader_waits,
         COALESCE(array_agg(substr(application_name, length($1) + 1)), '{}') AS names,
         COALESCE(array_agg(EXISTS (SELECT FROM locks WHERE locks.pid = sessions.pid
-            AND locktype = 'advisory' AND objsubid = 2 AND classid::bigint = $4 + 1)), '{}') AS can_take_over
+            AND locktype = 'advisory' AND objsubid = 2 AND classid::bigint = $4::int + 1)), '{}') AS can_take_over
     FROM sessions
     WHERE starts_with(application_name, $1) AND application_name <> $1 || $2
         AND COALESCE(state_change > now() - interval '10 seconds', true)";
@@ -65,12 +65,6 @@ impl PgReader {
     pub async fn activity(&self, name: &str) -> Result<Activity, ReadError> {
         let name = ReplicaRow::shortened(name);
         let leaders_reader = format!("holdfast-{}", purpose::READ_OWN.name);
-        let params = [
-            (&PREFIX as _, Type::TEXT),
-            (&name as _, Type::TEXT),
-            (&leaders_reader as _, Type::TEXT),
-            (&HEIGHTS as _, Type::INT4),
-        ];
         let decode = |row: &Row| {
             let names: Vec<String> = row.try_get("names")?;
             let rows = names.into_iter().zip(row.try_get::<_, Vec<bool>>("can_take_over")?);
@@ -79,7 +73,7 @@ impl PgReader {
                 other_replicas: rows.map(|(name, can_take_over)| ReplicaRow { name, can_take_over }).collect(),
             })
         };
-        let activity = self.rows_typed(ACTIVITY, &params, decode).await?.pop();
+        let activity = self.lookup(ACTIVITY, &[&PREFIX, &name, &leaders_reader, &HEIGHTS], decode).await?.pop();
         activity.ok_or_else(|| ReadError::Broken("Postgres gave no row about its sessions".into()))
     }
 

@@ -63,7 +63,7 @@ impl PgReader {
 const SPAN: &str = "SELECT p.through, GREATEST(p.through, (SELECT max(sequence) FROM holdfast.events))
     FROM holdfast.events_pruned p";
 
-// One statement, so that events and range match.
+// One statement, so that events and range match. Subqueries hide the parameters, or Postgres would plan it for each page.
 //
 // A payment's key is written after its row, and so after its first event. The sequence of the row identifies an attempt,
 // because each retry gets a new one. Two kinds of keys have the payment's id, but began no attempt: the one that records
@@ -80,7 +80,9 @@ const PAGE: &str = "SELECT p.through, GREATEST(p.through, (SELECT max(sequence) 
                 WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)
         ORDER BY k.at DESC, k.key DESC LIMIT 1) END
     FROM holdfast.events_pruned p
-    LEFT JOIN LATERAL (SELECT * FROM holdfast.events WHERE sequence > $1 ORDER BY sequence LIMIT $2) e ON true
+    LEFT JOIN LATERAL (
+        SELECT * FROM holdfast.events WHERE sequence > (SELECT $1::bigint) ORDER BY sequence LIMIT (SELECT $2::bigint)
+    ) e ON true
     ORDER BY e.sequence";
 
 fn span(row: &Row) -> Result<EventSpan, Failure> {

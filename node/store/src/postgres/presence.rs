@@ -10,7 +10,7 @@ use std::{
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_model::ReadError;
-use tokio_postgres::{Row, types::Type};
+use tokio_postgres::Row;
 
 use super::{
     activity::PREFIX,
@@ -54,7 +54,8 @@ const PORT: i32 = FIRST_FACT + 3;
 const IP: [i32; 4] = [FIRST_FACT + 4, FIRST_FACT + 5, FIRST_FACT + 6, FIRST_FACT + 7];
 
 /// A session has its name from [`PgReader::activity`].
-const SESSIONS: &str = "SELECT substr(application_name, length($1) + 1), array_agg(classid::int), array_agg(objid::int)
+const SESSIONS: &str =
+    "SELECT substr(application_name, length($1::text) + 1), array_agg(classid::int), array_agg(objid::int)
     FROM pg_locks JOIN pg_stat_activity USING (pid)
     WHERE locktype = 'advisory' AND objsubid = 2 AND datname = current_database() AND starts_with(application_name, $1)
     GROUP BY pid, application_name";
@@ -79,7 +80,7 @@ impl PgReader {
             let facts = row.try_get::<_, Vec<i32>>(1)?.into_iter().zip(values).collect();
             Ok(presence_row(row.try_get(0)?, &facts, &settings))
         };
-        Ok(self.rows_typed(SESSIONS, &[(&PREFIX, Type::TEXT)], decode).await?.into_iter().flatten().collect())
+        Ok(self.lookup(SESSIONS, &[&PREFIX], decode).await?.into_iter().flatten().collect())
     }
 }
 

@@ -225,7 +225,7 @@ impl PgReader {
         }
         // One statement, so that leader and history match.
         let limit = i64::from(history);
-        let rows = self.rows(LEADERSHIP, &[&limit], leadership_row).await?;
+        let rows = self.lookup(LEADERSHIP, &[&limit], leadership_row).await?;
         let Some((term, leader, _)) = rows.first().cloned() else {
             return Err(ReadError::Broken("the leadership row is missing".into()));
         };
@@ -251,23 +251,17 @@ impl PgReader {
         let sql = "WITH held AS MATERIALIZED (
                 SELECT classid::int AS class, objid::int AS key FROM pg_locks
                 WHERE pid = pg_backend_pid() AND locktype = 'advisory' AND objsubid = 2 AND classid::int BETWEEN $1 AND $2
-            ), wanted AS (SELECT * FROM unnest($3, $4) AS wanted (class, key))
+            ), wanted AS (SELECT * FROM unnest($3::int[], $4::int[]) AS wanted (class, key))
             SELECT (SELECT count(pg_try_advisory_lock_shared(class, key)) FROM (TABLE wanted EXCEPT TABLE held) AS fresh),
                 (SELECT count(pg_advisory_unlock_shared(class, key)) FROM (TABLE held EXCEPT TABLE wanted) AS stale)";
         let (firsts, seconds): (Vec<i32>, Vec<i32>) = locks.into_iter().unzip();
-        let params = [
-            (classes.start() as _, Type::INT4),
-            (classes.end() as _, Type::INT4),
-            (&firsts as _, Type::INT4_ARRAY),
-            (&seconds as _, Type::INT4_ARRAY),
-        ];
-        self.rows_typed(sql, &params, |_| Ok(())).await.map(drop)
+        self.lookup(sql, &[classes.start(), classes.end(), &firsts, &seconds], |_| Ok(())).await.map(drop)
     }
 
     /// If a standby waits for the leader's lock, the greatest heights that the standbys show. Only the primary knows.
     pub async fn candidates(&self) -> Result<Option<Reach>, ReadError> {
         let sql = "WITH locks AS (
-                SELECT granted, classid::bigint - $1 AS class, objid::bigint AS height, objsubid, application_name
+                SELECT granted, classid::bigint - $1::int AS class, objid::bigint AS height, objsubid, application_name
                 FROM pg_locks JOIN pg_stat_activity USING (pid)
                 WHERE locktype = 'advisory' AND datname = current_database()
             ) SELECT max(height) FILTER (WHERE class = 0), max(height) FILTER (WHERE class = 1),
@@ -275,12 +269,11 @@ impl PgReader {
             FROM locks WHERE objsubid = 2
             HAVING EXISTS (SELECT FROM locks WHERE NOT granted AND application_name = $2)";
         let name = format!("holdfast-{}", purpose::LOCK.name);
-        let params = [(&HEIGHTS as _, Type::INT4), (&name as _, Type::TEXT)];
-        let reach = self.rows_typed(sql, &params, |row| {
+        let decode = |row: &Row| {
             let height = |index: usize| row.try_get::<_, Option<i64>>(index).map(|key| u32::try_from(key?).ok());
             Ok(Reach { chain: height(0)?, and_signer: height(1)?, and_front: height(2)? })
-        });
-        Ok(reach.await?.pop())
+        };
+        Ok(self.lookup(sql, &[&HEIGHTS, &name], decode).await?.pop())
     }
 
     /// How the primary keeps its commits. Fails if only standbys answer. If this reader had turned to a standby, its next
@@ -372,7 +365,7 @@ impl PgReader {
         rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
     }
 
-    /// Like [`Self::rows`], for a frequent query by key, which stays prepared. `sql` must not contain values.
+    /// Like [`Self::rows`], for a frequent query that reads few rows. It stays prepared. `sql` must not contain values.
     pub(super) async fn lookup<T>(
         &self,
         sql: &str,
@@ -532,7 +525,7 @@ const LEADERSHIP: &str = "SELECT l.term, l.released_at IS NULL, l.replica, l.api
     (extract(epoch FROM l.since) * 1000)::bigint, h.term, h.replica, (extract(epoch FROM h.at) * 1000)::bigint,
     h.phases_us
     FROM holdfast.leadership l
-    LEFT JOIN (SELECT * FROM holdfast.leadership_history ORDER BY term DESC LIMIT $1) h ON true
+    LEFT JOIN (SELECT * FROM holdfast.leadership_history ORDER BY term DESC LIMIT (SELECT $1::bigint)) h ON true
     ORDER BY h.term DESC";
 
 type LeadershipRow = (u64, Option<LeaderRow>, Option<TakeoverRow>);

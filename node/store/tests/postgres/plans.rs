@@ -1,7 +1,7 @@
 //! The work for one payment must not depend on what Postgres' statistics say about the earlier ones.
 
 use holdfast_model::{Batch, Direction, Effect, PaymentChange, PaymentStatus, Store};
-use holdfast_store::postgres::PgReader;
+use holdfast_store::postgres::{PgReader, Reach};
 
 use crate::server::{Server, open, until};
 use crate::store::payment;
@@ -39,4 +39,37 @@ async fn a_payment_reads_few_rows_even_if_no_earlier_one_had_its_direction_or_st
         let each = admin.query_one(read, &[]).await.unwrap().get::<_, i64>(0) / i64::from(PAYMENTS);
         assert!((1..=10).contains(&each), "each payment has read {each} rows after {earlier} ones");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn frequent_queries_are_not_planned_each_time() {
+    const ROUNDS: usize = 100;
+    let server = Server::quick().await;
+    let (_leadership, _store) = open(&server.config()).await;
+    let admin = server.admin().await;
+    let history = "INSERT INTO holdfast.events (topic, event, subject)
+        SELECT 'payment', 'created', '{}' FROM generate_series(1, 20000);
+        ANALYZE; ALTER ROLE ALL SET log_planner_stats = on";
+    admin.batch_execute(history).await.unwrap();
+
+    let reader = PgReader::of_primary(server.config());
+    let newest = reader.event_span().await.unwrap().newest;
+    for _ in 0..ROUNDS {
+        for after in [0, newest - 2] {
+            assert_eq!(reader.events(after, 2).await.unwrap().1.len(), 2);
+        }
+        reader.activity("a").await.unwrap();
+        reader.show_reach(Reach { chain: Some(7), ..Reach::default() }).await.unwrap();
+        reader.candidates().await.unwrap();
+        reader.leadership(0).await.unwrap();
+    }
+    let plans = server.log().matches("PLANNER STATISTICS").count();
+    assert!((1..ROUNDS).contains(&plans), "{ROUNDS} rounds took {plans} plans");
+
+    drop(reader);
+    until(&admin, "SELECT NOT EXISTS (SELECT FROM pg_stat_activity WHERE application_name = 'holdfast-read-own')")
+        .await;
+    let read = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_user_tables WHERE relname = 'events'";
+    let read: i64 = admin.query_one(read, &[]).await.unwrap().get(0);
+    assert!((1..2000).contains(&read), "the pages have read {read} events");
 }
