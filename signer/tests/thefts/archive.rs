@@ -399,6 +399,21 @@ fn p9_the_parts_of_one_payment_take_the_room_of_one_receipt() {
     assert_eq!(pair.map(|payment| world.may_claim(payment)), [true, true]);
 }
 
+/// Drops an ended HTLC from the records, so that the search for its output reads the whole archive.
+fn forget(world: &mut World, of: usize, payment: u8) {
+    let keys_id = world.channels[of].channel.keys_id;
+    world.with_guard(|guard| {
+        let written = guard.decide(|draft| {
+            for (page, htlcs) in draft.revoked(&keys_id, 0) {
+                let others = htlcs.0.iter().filter(|htlc| htlc.hash != hash(payment));
+                draft.set_revoked(keys_id, page, Revoked(others.copied().collect()));
+            }
+            Ok(())
+        });
+        written.unwrap();
+    });
+}
+
 #[test]
 #[ignore = "a benchmark: run `make bench ONLY=history`"]
 fn measure_a_long_history() {
@@ -414,6 +429,7 @@ fn measure_a_long_history() {
     let worlds = worlds.map(|(mut world, folder, of, thousands)| {
         age(&mut world, of, 0..thousands);
         pay_us_everything(&mut world, of);
+        forget(&mut world, of, 1);
         fail_htlcs(&mut world, of, 20).unwrap();
         archive(&world);
         println!("{} HTLCs: a heap of {}", thousands * 1000, heap());
@@ -421,7 +437,9 @@ fn measure_a_long_history() {
     });
     for (mut world, _folder, of, thousands) in worlds {
         let began = Instant::now();
-        breach_is_punished(&mut world, of);
+        world.publish(of, THEIRS, 1).unwrap();
+        world.defend(&Peers { closes: vec![None], claims: Claims::Never }, &mut vec![]);
+        assert_eq!(world.unspent_htlcs(of).len(), 1);
         println!("{} HTLCs: {:.1?} to punish a breach", thousands * 1000, began.elapsed());
     }
 }
