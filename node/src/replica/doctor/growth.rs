@@ -26,7 +26,7 @@ use super::Answer;
 
 /// Time enough to order a disk, or to move a channel's balance.
 const FEW_DAYS: i64 = 30;
-/// Leaves time to replace a channel before it reaches the 100 MB of docs/reference/performance.md.
+/// A history of this size slows failovers down. The leader moves it out, unless something keeps it from that.
 const LARGE_BYTES: u64 = 80_000_000;
 /// While a replica's memory runs out, smaller histories are worth replacing too.
 pub(super) const NOTABLE_BYTES: u64 = 10_000_000;
