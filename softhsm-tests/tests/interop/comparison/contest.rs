@@ -32,7 +32,7 @@ pub const UNTHROTTLED: &str = "[limits]\ncalls_per_second = 100000\n";
 pub struct Contest {
     on_disk: Arc<dyn Peer>,
     on_postgres: (Arc<dyn Peer>, Postgres),
-    /// The LNDs share the hub of the first.
+    /// The LNDs share the hub of the first. On a full machine, the payments of the other builds are therefore faster.
     pub builds: Vec<Build>,
 }
 
