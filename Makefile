@@ -361,7 +361,7 @@ ifeq ($(ONLY),gateway)
 	@$(CARGO) test --quiet --workspace --test deployments -- --ignored --nocapture gateways::figures::
 endif
 ifeq ($(ONLY),history)
-	@$(CARGO) test --quiet --release --workspace --test signer -- --ignored --nocapture measure_a_long_history
+	@$(CARGO) test --quiet --workspace --test signer -- --ignored --nocapture measure_a_long_history
 endif
 ifeq ($(ONLY),invoices)
 	@$(if $(RATE),HOLDFAST_RATE=$(RATE)) $(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) \
