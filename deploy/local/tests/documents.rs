@@ -6,6 +6,8 @@ mod alerts;
 mod findings;
 #[path = "documents/output/mod.rs"]
 mod output;
+#[path = "documents/sources.rs"]
+mod sources;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -7,9 +7,10 @@
 //! This does not check numbers, punctuation, the order of lines and columns, lines that a page lacks, or which command
 //! prints a phrase. So a wrong label of one word passes if any program has that word as a phrase.
 
-use std::{collections::BTreeSet, fs, path::Path};
+use std::{collections::BTreeSet, fs};
 
 use super::{examples, replay, repository};
+use crate::sources;
 
 /// The examples' operators, and the prefix of all metrics. The words of an example's commands count as values too.
 const NAMES: &str = "ann ben cem gateway me holdfast";
@@ -64,14 +65,8 @@ impl Phrases {
     fn of_programs() -> Self {
         let root = repository();
         let mut phrases = Self(OTHER_PHRASES.iter().copied().map(words).collect());
-        for folder in ["node", "signer", "proto", "deploy/local/src/bin/holdfast-demo"] {
-            for file in crate::files(&root.join(folder), ".rs") {
-                // A test could keep a message alive that the program has lost.
-                if !is_test(file.strip_prefix(&root).unwrap()) {
-                    let source = fs::read_to_string(file).unwrap();
-                    phrases.add_rust(source.split("#[cfg(test)]\nmod tests {").next().unwrap());
-                }
-            }
+        for (_, source) in sources::of_programs(&root) {
+            phrases.add_rust(&source);
         }
         for file in crate::files(&root.join("proto"), ".proto") {
             phrases.add_proto(&fs::read_to_string(file).unwrap());
@@ -80,7 +75,7 @@ impl Phrases {
     }
 
     fn add_rust(&mut self, source: &str) {
-        for literal in string_literals(source) {
+        for literal in sources::string_literals(source) {
             let literal = literal.replace("\\\n", " ").replace("\\n", "\n");
             // What follows a `{` is a placeholder up to the next `}`.
             let texts = literal.split('{').map(|part| part.split_once('}').map_or(part, |(_, text)| text));
@@ -130,35 +125,6 @@ impl Phrases {
         }
         words.get(ends.last().unwrap().0).cloned()
     }
-}
-
-fn is_test(file: &Path) -> bool {
-    let names = ["tests", "tests.rs", "testing", "testing.rs", "fuzz"];
-    file.iter().any(|part| names.iter().any(|name| part == *name))
-}
-
-/// The text between each pair of quotes outside comments, with its escapes as they are written.
-fn string_literals(source: &str) -> Vec<&str> {
-    let bytes = source.as_bytes();
-    let mut found = Vec::new();
-    let mut at = 0;
-    while at < bytes.len() {
-        match bytes[at..] {
-            [b'/', b'/', ..] => at += source[at..].find('\n').unwrap_or(source.len()),
-            [b'\'', b'"', b'\'', ..] | [b'\\', b'"', b'\'', ..] => at += 3,
-            [b'"', ..] => {
-                let start = at + 1;
-                at = start;
-                while at < bytes.len() && bytes[at] != b'"' {
-                    at += if bytes[at] == b'\\' { 2 } else { 1 };
-                }
-                found.extend(source.get(start..at));
-                at += 1;
-            }
-            _ => at += 1,
-        }
-    }
-    found
 }
 
 /// The line's words, and for each of them whether it continues a sentence or a snake_case name.
