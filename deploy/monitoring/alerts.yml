@@ -363,7 +363,7 @@ groups:
           description: >-
             Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If
             so, raise it. If not, a replica may be hijacked.
-          runbook: docs/how-to/limits.md#the-daily-limit-without-authorisation
+          runbook: docs/how-to/limits.md#the-daily-allowance
       - alert: HoldfastBoundFull
         expr: >-
           max(holdfast_signer_limit_used_ratio{job="holdfast-signer",limit="forwards"}) > 0.8

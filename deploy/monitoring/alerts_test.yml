@@ -215,7 +215,7 @@ tests:
               description: >-
                 Payments without an operator's order fail when it is used up. Is that what your programs usually pay in a day? If so,
                 raise it. If not, a replica may be hijacked.
-              runbook: docs/how-to/limits.md#the-daily-limit-without-authorisation
+              runbook: docs/how-to/limits.md#the-daily-allowance
 
   - name: no replica is ready, one of two signers is down, and a certificate expires in a day
     interval: 10s

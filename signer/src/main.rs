@@ -92,7 +92,7 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     Resume(pause::ResumeArgs),
     /// Revoke a certificate at every signer of the node
     Revoke(revoke::Args),
-    /// Show or set how much the node may spend each day without a signed authorisation
+    /// Show the limits, or set the daily allowance: what the node may spend without an order
     #[command(subcommand)]
     Limits(limits::Command),
     /// Give a one-time override for a request that exceeded a limit

@@ -8,6 +8,8 @@ mod findings;
 mod output;
 #[path = "documents/sources.rs"]
 mod sources;
+#[path = "documents/words.rs"]
+mod words;
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -295,7 +295,7 @@ fn limits(s: &Snapshot) -> Vec<Card> {
             card("estimated worst day, with closes and those limits", limits.loss.worst_day_sat, false),
         ]);
     }
-    cards.push(card("daily limit without authorisation", limits.daily_allowance_sat, false));
+    cards.push(card("daily allowance", limits.daily_allowance_sat, false));
     cards.push(card(
         "of that, spent today",
         limits.spent_today_sat,

@@ -17,7 +17,7 @@ If the signer refuses a request, the error names the rule. So do the signer's lo
 signer checks](../explanation/signer.md) explains how the rules work together.
 
 **Limits** are keys of `[rules]` in the [signer's configuration](configuration.md), with their defaults. The **daily
-allowance** is the daily limit without authorisation. Several rules share it: they refuse only what costs more than is left
+allowance** is what a replica may pay without an order. Several rules share it: they refuse only what costs more than is left
 of it. By default it is 5 % of the daily loss limit. [You can change it](../how-to/limits.md).
 
 *Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*

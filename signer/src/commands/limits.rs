@@ -9,7 +9,7 @@ use super::{connection::Connection, failure::Failure};
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Show the daily loss limit and the daily limit without authorisation, and how much of each is used
+    /// Show the daily loss limit and the daily allowance, and how much of each is used
     #[command(after_help = "\
 Example:
   holdfast-signer limits show --cert operator-alice.pem --key operator-alice.key --ca ca.pem")]
@@ -17,7 +17,7 @@ Example:
         #[command(flatten)]
         connection: Connection,
     },
-    /// Set the daily limit without authorisation, for all signers of the node at once
+    /// Set the daily allowance, for all signers of the node at once
     #[command(after_help = "\
 Example:
   holdfast-signer limits set --daily-allowance 2000000sat \\

@@ -226,7 +226,7 @@ impl Metrics {
         registry.register("limit_sat", "Each limit on amounts", limits.clone());
         registry.register("limit_used_sat", "How much of each limit is in use", limits_used.clone());
         let ratios = Ratios::new(&mut registry);
-        let daily = "The daily limit without authorisation";
+        let daily = "The daily allowance";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
         registry.register("spent_today_sat", "Spent without authorisation since midnight UTC", spent_today.clone());
         registry.register("daily_fees_sat", "Daily fee limit of the wallet and sweeps", daily_fees.clone());

@@ -26,7 +26,7 @@ pub enum Command {
     Approve(waiting::Vote),
     /// Reject an authorisation. One approver is enough
     Reject(waiting::Vote),
-    /// Sign an authorisation that lets another program pay more than the daily limit
+    /// Sign an authorisation that lets another program pay more than the daily allowance
     #[command(subcommand)]
     Sign(Sign),
 }

@@ -45,7 +45,7 @@ pub enum Command {
     Pause,
     /// End a pause
     Resume,
-    /// Show or set how much the node may spend each day without a signed authorisation
+    /// Show the limits, or set the daily allowance: what the node may spend without an order
     #[command(subcommand)]
     Limits(LimitsCommand),
     /// Allow one request that exceeded a limit
@@ -64,7 +64,7 @@ pub enum Command {
 pub enum LimitsCommand {
     /// Show what you can still spend today, an estimate of the worst day, and each limit with its use
     Show,
-    /// Set the daily limit without authorisation, for all signers at once
+    /// Set the daily allowance, for all signers at once
     Set {
         /// Amount that the node may spend each day without a signed authorisation. `default` means 5 % of the daily
         /// loss limit. Without one, it means 5 % of your balance in channels, and at least 100000sat
