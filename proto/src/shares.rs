@@ -96,11 +96,11 @@ impl GetStatusResponse {
     /// Says in words what a hijacked replica can cost on top of `worst_day_sat`, if anything.
     pub fn on_top_of_worst_day(&self) -> Option<String> {
         if self.every_operator_may_order {
-            Some("the orders of every operator without a cap".into())
+            Some("the orders of every operator without a daily order limit".into())
         } else if self.uncapped_operators.is_empty() {
             None
         } else {
-            Some(format!("the orders of operators without a cap: {}", self.uncapped_operators.join(", ")))
+            Some(format!("the orders of operators without a daily order limit: {}", self.uncapped_operators.join(", ")))
         }
     }
 }

@@ -291,7 +291,7 @@ fn limits(s: &Snapshot) -> Vec<Card> {
             card("loss limit in use", limits.used_sat(), limits.is_nearly_used()),
             card("of that, paid today", limits.loss.lost_today_sat, false),
             card("closing cost", limits.loss.closing_cost_sat(), false),
-            card("operators' daily limits", limits.loss.capped_orders_sat, false),
+            card("daily order limits", limits.loss.capped_orders_sat, false),
             card("estimated worst day, with closes and those limits", limits.loss.worst_day_sat, false),
         ]);
     }

@@ -16,8 +16,8 @@ pub fn authorise(caller: &Identity, call: &str, open_to: &[Role]) -> Result<(), 
 pub fn authorise_operator(caller: &Identity, call: &str, operators: Option<&[String]>) -> Result<(), Refusal> {
     match operators {
         Some(names) if !names.contains(&caller.name) => Rule::Identity.refuse(format!(
-            "{call} is not open to {}: see their role and cap in machines.toml (or `operators` in a handwritten \
-                 signer.toml)",
+            "{call} is not open to {}: see their role and daily order limit in machines.toml (or `operators` in a \
+             handwritten signer.toml)",
             caller.name
         )),
         _ => Ok(()),

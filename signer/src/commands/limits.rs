@@ -60,7 +60,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     }
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         println!("closing cost     {closing_cost_sat}sat");
-        println!("capped orders    {}sat", loss.capped_orders_sat);
+        println!("order limits     {}sat", loss.capped_orders_sat);
     }
     println!("worst day        {}sat: {}", loss.worst_day_sat, holdfast_proto::shares::ESTIMATE);
     if let Some(on_top) = status.on_top_of_worst_day() {

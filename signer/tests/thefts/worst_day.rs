@@ -105,6 +105,6 @@ fn operators_without_a_cap_are_named() {
         signer.status().on_top_of_worst_day()
     };
     assert_eq!(on_top(Some(&["gateway"])), None);
-    assert!(on_top(Some(&["ann", "gateway", "ben"])).unwrap().ends_with("without a cap: ann, ben"));
+    assert!(on_top(Some(&["ann", "gateway", "ben"])).unwrap().ends_with("without a daily order limit: ann, ben"));
     assert!(on_top(None).unwrap().contains("every operator"));
 }

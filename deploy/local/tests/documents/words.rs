@@ -11,8 +11,13 @@ use std::{fs, path::Path};
 
 use crate::{files, pages, sources, without_code};
 
-const RETIRED: &[Retired] =
-    &[Retired::everywhere(&["limit without authorisation", "limit without an order"], "daily allowance")];
+const RETIRED: &[Retired] = &[
+    Retired::everywhere(&["limit without authorisation", "limit without an order"], "daily allowance"),
+    Retired::everywhere(
+        &["cap", "capped", "uncapped", "operator's daily limit", "gateway's daily limit"],
+        "daily order limit",
+    ),
+];
 
 const EXCEPTIONS: &[Exception] = &[];
 

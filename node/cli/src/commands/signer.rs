@@ -345,7 +345,7 @@ mod tests {
         let endpoint = start(&trust, FakeSigner { loss: Some(loss), ..Default::default() }).await;
         let shown = holdfast(&trust, &[], &format!("signer --signer {endpoint} limits show")).await.unwrap();
         let words = Vec::from_iter(shown.text.split_whitespace()).join(" ");
-        assert!(words.contains("closing cost 22sat capped orders 33sat worst day 66sat"), "{}", shown.text);
+        assert!(words.contains("closing cost 22sat daily order limits 33sat worst day 66sat"), "{}", shown.text);
     }
 
     #[tokio::test]

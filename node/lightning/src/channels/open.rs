@@ -198,7 +198,8 @@ impl Channels {
         let needed: u64 = placed.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
         if needed > free {
             let why = format!(
-                "it needs {needed} of rules.channel_places, and {free} are free: have an operator without a cap order it"
+                "it needs {needed} of rules.channel_places, and {free} are free: ask an operator without a daily order \
+                 limit to open it"
             );
             return Err(Error::refused("loss-bound", why));
         }

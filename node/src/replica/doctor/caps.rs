@@ -20,12 +20,10 @@ pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item =
         if infos().any(|info| info.limits.iter().all(|limit| limit.name != cap)) {
             // People usually have no cap. `holdfast init` gives this name to all gateways.
             let check = if name == "gateway" { GATEWAY } else { OPERATOR };
-            all.push(
-                check.found(
-                    &format!("operator {name}"),
-                    "their role may authorise payments, and they have no daily limit",
-                ),
-            );
+            all.push(check.found(
+                &format!("operator {name}"),
+                "their role may authorise payments, and they have no daily order limit",
+            ));
         }
     }
     all

@@ -42,7 +42,7 @@ fn left_today(status: &GetStatusResponse) -> String {
         false => printable(&status.uncapped_operators.join(", ")),
     };
     if !uncapped.is_empty() {
-        rows.push((format!("with orders by {uncapped}"), "no cap".into()));
+        rows.push((format!("with orders by {uncapped}"), "no limit".into()));
     }
     pairs(rows)
 }
@@ -64,7 +64,7 @@ fn worst_day(status: &GetStatusResponse, loss: Loss) -> String {
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         let places = loss.channel_places.map(|all| format!(", with {} of {all} channel places free", loss.free_places));
         rows.push(("closing cost", sat(closing_cost_sat) + &places.unwrap_or_default()));
-        rows.push(("capped orders", sat(loss.capped_orders_sat)));
+        rows.push(("daily order limits", sat(loss.capped_orders_sat)));
     }
     rows.push(("worst day", sat(loss.worst_day_sat)));
     rows.push(("on top of that", status.on_top_of_worst_day().unwrap_or_default()));
@@ -100,7 +100,7 @@ mod tests {
             let words = text.split_whitespace().collect::<Vec<_>>().join(" ");
             let start = format!(
                 "Until midnight UTC, the limits let you spend: without an order {left_sat}sat (the daily allowance is \
-                 50sat) with orders by shop 700sat with orders by ann no cap"
+                 50sat) with orders by shop 700sat with orders by ann no limit"
             );
             assert!(words.starts_with(&start) && words.contains("orders-by:shop 200sat 900sat"), "{text}");
             assert!(!["lost", "exposed", "unordered"].iter().any(|word| text.contains(word)), "{text}");

@@ -49,7 +49,8 @@ pub fn take(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refus
         let owed = former::owed_totals(books, hash);
         life.grant_from(books, owed, msat);
     } else {
-        return Rule::PaymentCovered.refuse(format!("payment {hash:?} exceeds its order, or its operator's cap"));
+        return Rule::PaymentCovered
+            .refuse(format!("payment {hash:?} exceeds its order, or its operator's daily order limit"));
     }
     life.store(books);
     Ok(())
