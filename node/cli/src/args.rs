@@ -82,7 +82,7 @@ pub enum Command {
     /// Create, list and disable BOLT 12 offers
     #[command(subcommand)]
     Offer(offer::Command),
-    /// Approve authorisations (orders) that wait, or sign them for programs that call the API
+    /// Approve the orders that wait, or sign an order to pay for programs that call the API
     #[command(subcommand)]
     Order(order::Command),
     /// Send, probe and list payments
@@ -94,7 +94,7 @@ pub enum Command {
     /// Show the peers and payments that are set aside because they crashed the node, and take them back
     #[command(subcommand)]
     Quarantine(crate::commands::quarantine::Command),
-    /// Show or set how many people must approve a signed authorisation
+    /// Show or set how many people must approve an order
     #[command(subcommand)]
     Policy(policy::Command),
     /// Create and claim BOLT 12 refunds

@@ -95,7 +95,7 @@ const CERTIFICATE_DAYS: u64 = 14;
 const CLOCK: Check = Check {
     name: "clock",
     severity: FindingSeverity::Risk,
-    risk: "authorisations, invoices and certificates expire at the wrong time",
+    risk: "orders, invoices and certificates expire at the wrong time",
     remedy: "synchronise the clocks of both machines with NTP",
 };
 const CERTIFICATE: Check = Check {

@@ -144,11 +144,11 @@ rules! {
     }
 
     "The whole node" {
-        /// A forward, or anything else without an authorisation, that does not fit into its part of the daily loss
+        /// A forward, or anything else without an order, that does not fit into its part of the daily loss
         /// limit. Also a new channel beyond the channel quota or without anchors, and more HTLCs than a channel has
         /// slots.
         LossBound = "loss-bound",
-        /// A payment of yours without an authorisation, while forwards in flight take its headroom. The node asks again
+        /// A payment of yours without an order, while forwards in flight take its headroom. The node asks again
         /// until the payment's time is up, so this is no fault, and raises no alert.
         NoRoom = "no-room",
     }
@@ -158,7 +158,7 @@ rules! {
         Balance = "balance",
         /// Crediting a peer with a payment without its preimage, which you need to claim the incoming one.
         PaymentPreimage = "payment-preimage",
-        /// An outgoing payment that neither an incoming payment nor an authorisation covers, and an invoice with the
+        /// An outgoing payment that neither an incoming payment nor an order covers, and an invoice with the
         /// hash of a payment that you forward.
         PaymentCovered = "payment-covered",
         /// A payment that the next node can still claim when it is too late for you to claim the incoming one.
@@ -173,7 +173,7 @@ rules! {
     }
 
     "The money on the chain" {
-        /// Paying anybody but the node itself and the channels that it opens, unless an operator has authorised it.
+        /// Paying anybody but the node itself and the channels that it opens, unless an operator has ordered it.
         OnchainOutputs = "onchain-outputs",
         /// A wallet transaction with an input that is not segwit, or whose value is not proven.
         OnchainInputs = "onchain-inputs",
@@ -187,14 +187,14 @@ rules! {
         CloseDestination = "close-destination",
     }
 
-    "Authorisations, invoices and blocks" {
-        /// A signed authorisation that has expired, is for another node, or is not signed by an operator who may sign
+    "Orders, invoices and blocks" {
+        /// An order that has expired, is for another node, or is not signed by an operator who may sign
         /// one. Paying one for an offer to an invoice that has expired. Signing a message without one.
         Order = "order",
-        /// An authorisation, or a call that loosens a limit, while it waits for its approvers or for the policy's
+        /// An order, or a call that loosens a limit, while it waits for its approvers or for the policy's
         /// delay.
         ApprovalPending = "approval-pending",
-        /// An authorisation that an approver has rejected or that has waited too long, and a vote by a key that the
+        /// An order that an approver has rejected or that has waited too long, and a vote by a key that the
         /// policy lacks.
         Quorum = "quorum",
         /// An invoice for another node or network, one that is valid for too long, or one whose hash was paid

@@ -27,7 +27,7 @@ docs/how-to/limits.md says what counts, and how much to allow.")]
     Set {
         #[command(flatten)]
         connection: Connection,
-        /// How much the node may spend each day without a signed authorisation. `default` means 5 % of the daily loss
+        /// How much the node may spend each day without an order. `default` means 5 % of the daily loss
         /// limit. Without one, it means 5 % of your balance in channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,

@@ -228,7 +228,7 @@ impl Metrics {
         let ratios = Ratios::new(&mut registry);
         let daily = "The daily allowance";
         registry.register("daily_allowance_sat", daily, daily_allowance.clone());
-        registry.register("spent_today_sat", "Spent without authorisation since midnight UTC", spent_today.clone());
+        registry.register("spent_today_sat", "Spent without an order since midnight UTC", spent_today.clone());
         registry.register("daily_fees_sat", "Daily fee limit of the wallet and sweeps", daily_fees.clone());
         registry.register("fees_today_sat", "Fees on the chain today", fees_today.clone());
         registry.register("chain_height", "Newest block that the signer knows", chain_height.clone());

@@ -17,6 +17,7 @@ const RETIRED: &[Retired] = &[
         &["cap", "capped", "uncapped", "operator's daily limit", "gateway's daily limit"],
         "daily order limit",
     ),
+    Retired::everywhere(&["authorisation", "authorise", "authorised"], "order"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

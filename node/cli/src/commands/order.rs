@@ -20,20 +20,20 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show the authorisations that wait for approval
+    /// Show the orders that wait for approval
     List(Addresses),
-    /// Approve an authorisation with your approval key
+    /// Approve an order with your approval key
     Approve(waiting::Vote),
-    /// Reject an authorisation. One approver is enough
+    /// Reject an order. One approver is enough
     Reject(waiting::Vote),
-    /// Sign an authorisation that lets another program pay more than the daily allowance
+    /// Sign an order that lets another program pay more than the daily allowance
     #[command(subcommand)]
     Sign(Sign),
 }
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Sign {
-    /// Sign an authorisation for a Lightning payment
+    /// Sign an order for a Lightning payment
     Payment {
         /// BOLT 11 invoice, BOLT 12 offer or refund, or payment hash
         #[arg(value_name = "INVOICE|OFFER|REFUND|HASH")]
@@ -45,17 +45,17 @@ pub enum Sign {
         #[arg(long, value_name = "AMOUNT")]
         max_fee: Option<Amount>,
     },
-    /// Sign an authorisation for an on-chain payment
+    /// Sign an order for an on-chain payment
     Payout {
         /// Address to pay
         address: String,
         /// Amount to send, such as 2500sat
         amount: Amount,
-        /// The withdrawal's key, so that no equal one uses this authorisation or its approval
+        /// The withdrawal's key, so that no equal one uses this order or its approval
         #[arg(long, value_name = "KEY", value_parser = crate::idempotency::given_key)]
         idempotency_key: Option<String>,
     },
-    /// Sign an authorisation to open a channel
+    /// Sign an order to open a channel
     Open {
         /// Its capacity, such as 1000000sat
         capacity: Amount,
@@ -66,18 +66,18 @@ pub enum Sign {
         #[arg(long, value_name = "SAT/VB")]
         fee_rate: Option<FeeRate>,
     },
-    /// Sign an authorisation for the fee of a bump or of a cooperative close
+    /// Sign an order for the fee of a bump or of a cooperative close
     Fee {
         /// Fee rate of the transaction
         #[arg(value_name = "SAT/VB")]
         fee_rate: FeeRate,
     },
-    /// Sign an authorisation to sign a message with the node key
+    /// Sign an order to sign a message with the node key
     Message {
         /// The text
         message: String,
     },
-    /// Sign an authorisation for the amount that a new channel pushes to the peer
+    /// Sign an order for the amount that a new channel pushes to the peer
     Push {
         /// Amount to give, such as 2500sat
         amount: Amount,

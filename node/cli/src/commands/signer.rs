@@ -66,7 +66,7 @@ pub enum LimitsCommand {
     Show,
     /// Set the daily allowance, for all signers at once
     Set {
-        /// Amount that the node may spend each day without a signed authorisation. `default` means 5 % of the daily
+        /// Amount that the node may spend each day without an order. `default` means 5 % of the daily
         /// loss limit. Without one, it means 5 % of your balance in channels, and at least 100000sat
         #[arg(long, value_name = "AMOUNT")]
         daily_allowance: DailyAllowance,

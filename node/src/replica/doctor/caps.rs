@@ -13,17 +13,19 @@ pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item =
     let infos = || signers.iter().filter_map(|it| it.result.as_ref().ok());
     let mut all = Vec::new();
     if infos().any(|info| info.every_operator_may_order) {
-        all.push(APPROVERS.found("signers", "they accept the authorisations of every operator, whatever their role"));
+        all.push(APPROVERS.found("signers", "they accept the orders of every operator, whatever their role"));
     }
     for name in spenders {
         let cap = format!("orders-by:{name}");
         if infos().any(|info| info.limits.iter().all(|limit| limit.name != cap)) {
             // People usually have no cap. `holdfast init` gives this name to all gateways.
             let check = if name == "gateway" { GATEWAY } else { OPERATOR };
-            all.push(check.found(
-                &format!("operator {name}"),
-                "their role may authorise payments, and they have no daily order limit",
-            ));
+            all.push(
+                check.found(
+                    &format!("operator {name}"),
+                    "their role may sign orders, and they have no daily order limit",
+                ),
+            );
         }
     }
     all
@@ -32,19 +34,19 @@ pub(super) fn judge<'a>(signers: &[Answer<Info>], spenders: impl Iterator<Item =
 const APPROVERS: Check = Check {
     name: "approvers-unset",
     severity: Note,
-    risk: "with a hijacked replica, a key that should only read can authorise any amount",
-    remedy: "set operators and approvers at every signer: docs/how-to/limits.md#who-may-sign-authorisations",
+    risk: "with a hijacked replica, a key that should only read can order any amount",
+    remedy: "set operators and approvers at every signer: docs/how-to/limits.md#who-may-sign-orders",
 };
 const OPERATOR: Check = Check {
     name: "operator-uncapped",
     severity: Note,
-    risk: "a thief with their key can authorise any amount, and the daily loss limit does not count that",
+    risk: "a thief with their key can order any amount, and the daily loss limit does not count that",
     remedy: "if the key lies on a server, limit it with daily_orders_sat at every signer: docs/how-to/limits.md",
 };
 const GATEWAY: Check = Check {
     name: "gateway-uncapped",
     severity: Risk,
-    risk: "a thief on a gateway's machine can authorise any amount, and the daily loss limit does not count that",
+    risk: "a thief on a gateway's machine can order any amount, and the daily loss limit does not count that",
     remedy: "limit it with daily_orders_sat at every signer, or give it the role invoice: docs/how-to/limits.md",
 };
 

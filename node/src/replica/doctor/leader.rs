@@ -216,7 +216,7 @@ const LISTENING: Check = Check {
 const UNDECIDED: Check = Check {
     name: "database-undecided",
     severity: Outage,
-    risk: "new withdrawals and payments without an authorisation wait, and lookups of unknown payments fail",
+    risk: "new withdrawals and payments without an order wait, and lookups of unknown payments fail",
     remedy: "compare your books, and run `holdfast database decide --rest --failed`: docs/how-to/recover.md",
 };
 const ADDRESSES_LOST: Check = Check {

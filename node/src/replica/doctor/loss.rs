@@ -36,13 +36,13 @@ fn row<'a>(info: &'a Info, name: &str) -> Option<&'a Limit> {
 const USED: Check = Check {
     name: "loss-bound-used",
     severity: Risk,
-    risk: "the node declines the forwards that do not fit; deposits and authorised payments go on",
+    risk: "the node declines the forwards that do not fit; deposits and payments with an order go on",
     remedy: "to forward more, raise rules.max_daily_loss_sat, and rules.daily_repayments_sat if that is used up",
 };
 const PLACES: Check = Check {
     name: "channel-places",
     severity: Note,
-    risk: "the node declines channels from new peers; you can still authorise your own",
+    risk: "the node declines channels from new peers; you can still open your own",
     remedy: "close idle channels of peers, or raise rules.channel_places, which raises the worst day",
 };
 
