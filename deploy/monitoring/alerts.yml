@@ -372,7 +372,7 @@ groups:
         for: 15m
         labels: {severity: ticket}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the loss bound's part for forwards is in use"
+          summary: "{{ $value | humanizePercentage }} of the daily loss limit's part for forwards is in use"
           description: The node declines the forwards that do not fit. Deposits and ordered payments go on.
           runbook: docs/how-to/limits.md#the-daily-loss-limit
       - alert: HoldfastLimitNearlyUsed

@@ -153,7 +153,8 @@ impl RulesConfig {
 fn no_splices<'de, D: Deserializer<'de>>(deserializer: D) -> Result<(), D::Error> {
     match bool::deserialize(deserializer)? {
         true => Err(D::Error::custom(
-            "the loss bound cannot hold in spliced channels: close those with version 0.8, and remove `rules.splices`",
+            "the daily loss limit cannot hold in spliced channels: close those with version 0.8, and remove \
+             `rules.splices`",
         )),
         false => Ok(()),
     }

@@ -51,12 +51,12 @@ pub fn run(command: &Command) -> Result<(), Failure> {
     let Some(loss) = status.loss else { return Ok(()) };
     match loss.bound_sat {
         Some(bound_sat) => {
-            println!("loss bound       {bound_sat}sat, at fees up to {} sat/vB", loss.defended_fee_rate_sat_per_vb);
+            println!("loss limit       {bound_sat}sat, at fees up to {} sat/vB", loss.defended_fee_rate_sat_per_vb);
             println!("paid today       {}sat, in fees and without an order", loss.lost_today_sat);
             println!("at risk          {}sat", loss.at_risk_sat);
             println!("in use           {}sat", loss.lost_today_sat.saturating_add(loss.at_risk_sat));
         }
-        None => println!("loss bound       none"),
+        None => println!("loss limit       none"),
     }
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         println!("closing cost     {closing_cost_sat}sat");

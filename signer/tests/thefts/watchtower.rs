@@ -183,7 +183,7 @@ fn he_baits_the_watchtower_into_outbidding_a_pin_on_a_revoked_htlc() {
     let script_pubkey = ScriptBuf::from_bytes(vec![0; fee_sat as usize / 80]);
     live.broadcast(spend(input(htlc), vec![TxOut { value: Amount::from_sat(BTC / 2 - fee_sat), script_pubkey }]));
     live.wait_until(deadline + 1);
-    assert!(live.log.iter().any(|line| line.contains("more than the bound has room for")), "{:?}", live.log);
+    assert!(live.log.iter().any(|line| line.contains("more than the daily loss limit has room for")), "{:?}", live.log);
     assert_eq!(live.world.unspent_htlcs(of).len(), 1);
 }
 

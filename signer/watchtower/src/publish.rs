@@ -260,7 +260,7 @@ impl Publisher<'_> {
             _ => match self.rescue.pay(funded, bid.estimate, terms, publish)? {
                 Some(sent) => return Ok(outcome(txid, sent)),
                 None if self.is_guard_away => "we may pay without the guard: bring its database back",
-                None => "the bound has room for: raise rules.max_daily_loss_sat",
+                None => "the daily loss limit has room for: raise rules.max_daily_loss_sat",
             },
         };
         Ok(Outcome::Stuck(match bid.rival {

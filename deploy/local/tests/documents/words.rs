@@ -18,6 +18,7 @@ const RETIRED: &[Retired] = &[
         "daily order limit",
     ),
     Retired::everywhere(&["authorisation", "authorise", "authorised"], "order"),
+    Retired::everywhere(&["loss bound", "the bound", "a bound", "signers' bound"], "daily loss limit"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

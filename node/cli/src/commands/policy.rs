@@ -86,7 +86,7 @@ impl Command {
 async fn must_have_bounds(signers: &Signers) -> Result<(), Failure> {
     for (endpoint, status) in signers.statuses().await {
         if status.is_ok_and(|status| status.loss.is_none_or(|loss| loss.bound_sat.is_none())) {
-            return Err(Failure::new(Exit::Config, format!("signer {endpoint} has no loss bound"))
+            return Err(Failure::new(Exit::Config, format!("signer {endpoint} has no daily loss limit"))
                 .hint("upgrade every signer first"));
         }
     }

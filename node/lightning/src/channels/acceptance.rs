@@ -180,7 +180,10 @@ impl fmt::Display for Refusal {
                 write!(f, "the peer has opened channels.max_opens_per_hour_per_peer = {max} in the last hour")
             }
             Self::Bound { room_sat } => {
-                write!(f, "it has no anchors, and the signers' bound allows only {room_sat}sat in such a channel")
+                write!(
+                    f,
+                    "it has no anchors, and the signers' daily loss limit allows only {room_sat}sat in such a channel"
+                )
             }
             Self::Places { needed, free } => {
                 write!(f, "it needs {needed} of the signers' rules.channel_places, and {free} are free for this peer")

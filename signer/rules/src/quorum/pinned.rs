@@ -123,7 +123,7 @@ impl PinnedRules {
         }
         match next.ceilings.get(BOUND) {
             Some(&u64::MAX) => {
-                Err(format!("needs a bound, or a replica could go round it: give rules.{BOUND} a number"))
+                Err(format!("needs a daily loss limit, or a replica could go round it: give rules.{BOUND} a number"))
             }
             _ => Ok(next),
         }

@@ -245,7 +245,7 @@ fn items(order: &v1::Order, size: usize, network: Network) -> Vec<Item> {
             format!("{}, which can pay anybody: find it in the signers' journal", hex::encode(pass.id)),
         ),
         Some(Change::Limits(v1::SetLimitsRequest { daily_allowance_sat: None })) => {
-            add("allowance", None, "5 % of the bound each day, without orders".into())
+            add("allowance", None, "5 % of the daily loss limit, without orders".into())
         }
         Some(Change::Limits(limits)) => add("allowance", limits.daily_allowance_sat, "each day, without orders".into()),
         Some(Change::Readmit(identity)) => add("readmit", None, printable(&identity)),

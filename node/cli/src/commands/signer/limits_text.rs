@@ -51,7 +51,7 @@ fn worst_day(status: &GetStatusResponse, loss: Loss) -> String {
     let mut rows = Vec::new();
     if let Some(bound_sat) = loss.bound_sat {
         let rate = loss.defended_fee_rate_sat_per_vb;
-        rows.push(("loss bound", format!("{}, at fees up to {rate} sat/vB", sat(bound_sat))));
+        rows.push(("daily loss limit", format!("{}, at fees up to {rate} sat/vB", sat(bound_sat))));
         let used_sat = loss.lost_today_sat.saturating_add(loss.at_risk_sat);
         let [used, paid, in_flight] = [used_sat, loss.lost_today_sat, loss.at_risk_sat].map(sat);
         rows.push((
@@ -59,7 +59,7 @@ fn worst_day(status: &GetStatusResponse, loss: Loss) -> String {
             format!("{used}: {paid} paid in fees or without an order, {in_flight} in flight"),
         ));
     } else {
-        rows.push(("loss bound", "not set, so the daily limits below take its place".into()));
+        rows.push(("daily loss limit", "not set, so the daily limits below take its place".into()));
     }
     if let Some(closing_cost_sat) = loss.closing_cost_sat {
         let places = loss.channel_places.map(|all| format!(", with {} of {all} channel places free", loss.free_places));
