@@ -145,7 +145,7 @@ rules! {
 
     "The whole node" {
         /// A forward, or anything else without an order, that does not fit into its part of the daily loss
-        /// limit. Also a new channel beyond the channel quota or without anchors, and more HTLCs than a channel has
+        /// limit. Also a new channel without a free place or without anchors, and more HTLCs than a channel has
         /// slots.
         LossBound = "loss-bound",
         /// A payment of yours without an order, while forwards in flight take its headroom. The node asks again

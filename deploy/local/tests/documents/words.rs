@@ -19,6 +19,7 @@ const RETIRED: &[Retired] = &[
     ),
     Retired::everywhere(&["authorisation", "authorise", "authorised"], "order"),
     Retired::everywhere(&["loss bound", "the bound", "a bound", "signers' bound"], "daily loss limit"),
+    Retired::everywhere(&["channel quota"], "channel places"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

@@ -23,7 +23,7 @@ pub(super) fn judge(signers: &[Answer<Info>]) -> Vec<Finding> {
         findings.push(USED.found("signers", format!("{used_sat}sat of the {limit_sat}sat for forwards are in use")));
     }
     if loss.channel_places.is_some() && loss.free_places <= kept_for_named_peers(&loss) {
-        let free = format!("{} of the channel quota's {} units are free", loss.free_places, loss.channel_places());
+        let free = format!("{} of the {} channel places are free", loss.free_places, loss.channel_places());
         findings.push(PLACES.found("signers", free));
     }
     findings
