@@ -20,6 +20,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["authorisation", "authorise", "authorised"], "order"),
     Retired::everywhere(&["loss bound", "the bound", "a bound", "signers' bound"], "daily loss limit"),
     Retired::everywhere(&["channel quota"], "channel places"),
+    Retired::everywhere(&["forwarding limit"], "daily repayment limit"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];
