@@ -239,7 +239,7 @@ groups:
         annotations:
           summary: No front follows the leader
           description: No peer is connected. Payments fail, and those in flight have deadlines.
-          runbook: docs/reference/errors.md#a-peer-proxy-has-no-peers
+          runbook: docs/reference/errors.md#a-front-has-no-peers
       - alert: HoldfastFrontDown
         expr: up{job="holdfast-front"} == 0 or holdfast_front_ready == 0
         for: 5m

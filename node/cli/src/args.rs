@@ -64,7 +64,7 @@ pub enum Command {
     /// List payments that the node forwarded for others, and turn forwarding on or off
     #[command(subcommand)]
     Forward(forward::Command),
-    /// List the peer proxies (fronts) that hold the connections to peers, and cut one off
+    /// List the fronts, which hold the connections to peers, and cut one off
     #[command(subcommand, visible_alias = "fronts")]
     Front(front::Command),
     /// Show the public network, and find routes in it

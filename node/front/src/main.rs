@@ -42,7 +42,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Serve peers for the leading replica. On SIGTERM, pass them to other peer proxies and exit
+    /// Serve peers for the leading replica. On SIGTERM, pass them to other fronts and exit
     Run {
         /// The default file may be missing if environment variables set all keys
         #[arg(long, value_name = "FILE", default_value = FrontConfig::DEFAULT_FILE)]

@@ -21,6 +21,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["loss bound", "the bound", "a bound", "signers' bound"], "daily loss limit"),
     Retired::everywhere(&["channel quota"], "channel places"),
     Retired::everywhere(&["forwarding limit"], "daily repayment limit"),
+    Retired::everywhere(&["peer proxy", "peer proxies"], "front"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

@@ -116,7 +116,7 @@ pub(super) fn groups(s: &Snapshot, us: &str) -> [Group; 5] {
     [
         Group { title: "Replicas", members: replicas(s, us) },
         Group { title: "Signers", members: signers(s) },
-        Group { title: "Peer proxies", members: fronts(s) },
+        Group { title: "Fronts", members: fronts(s) },
         Group { title: "Databases", members: s.watched.databases.clone() },
         Group { title: "bitcoind", members: bitcoinds(s) },
     ]

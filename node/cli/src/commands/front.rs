@@ -12,16 +12,16 @@ use crate::{
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// List the peer proxies that follow the leader, and those that are cut off
+    /// List the fronts that follow the leader, and those that are cut off
     List,
-    /// End all connections of a peer proxy at once, and refuse it from now on
+    /// End all connections of a front at once, and refuse it from now on
     Cut {
-        /// The name in the peer proxy's certificate
+        /// The name in the front's certificate
         name: String,
     },
-    /// Let a peer proxy that was cut off connect again
+    /// Let a front that was cut off connect again
     Admit {
-        /// The name in the peer proxy's certificate
+        /// The name in the front's certificate
         name: String,
     },
 }

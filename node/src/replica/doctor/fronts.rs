@@ -23,20 +23,20 @@ const NONE: Check = Check {
     name: "front-none",
     severity: Outage,
     risk: "no peer is connected, so payments fail, and HTLCs in flight have deadlines",
-    remedy: "start a peer proxy. If one runs, its log says why it cannot follow: docs/how-to/peers.md#run-separate-peer-proxies",
+    remedy: "start a front. If one runs, its log says why it cannot follow: docs/how-to/peers.md#run-separate-fronts",
 };
 const SINGLE: Check = Check {
     name: "front-single",
     severity: Risk,
     risk: "payments fail while it is down",
-    remedy: "start a second one: docs/how-to/peers.md#run-separate-peer-proxies",
+    remedy: "start a second one: docs/how-to/peers.md#run-separate-fronts",
 };
 pub(super) const UNREACHED: Check = Check {
     name: "standby-fronts",
     severity: Risk,
     risk: "if it takes over, no peer is connected",
-    remedy: "check the peer proxies' endpoints and logs. If a load balancer sends them to the leader, accept this risk: \
-             docs/how-to/peers.md#when-a-proxy-fails",
+    remedy: "check the fronts' endpoints and logs. If a load balancer sends them to the leader, accept this risk: \
+             docs/how-to/peers.md#when-a-front-fails",
 };
 
 #[cfg(test)]

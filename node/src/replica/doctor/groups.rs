@@ -102,7 +102,7 @@ const TWIN: Check = Check {
 const FRONT_DIFFERS: Check = Check {
     name: "front-differs",
     severity: Risk,
-    risk: "whether a peer is reached, and how, depends on the peer proxy",
+    risk: "whether a peer is reached, and how, depends on the front",
     remedy: SAME_SETTINGS,
 };
 const GATEWAY_DIFFERS: Check = Check {

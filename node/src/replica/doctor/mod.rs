@@ -242,7 +242,7 @@ impl Replica {
             }
         } else {
             if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
-                findings.push(fronts::UNREACHED.found(&us, "no peer proxy reaches it"));
+                findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));
             }
             let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
             findings.extend(health.failed_takeovers.judge(&us, health.term, Instant::now()));

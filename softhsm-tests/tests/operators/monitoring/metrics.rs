@@ -20,7 +20,7 @@ pub async fn every_name_is_documented_and_every_documented_name_is_served(
     let signer = get(&scene.signer().health(), "/metrics").await?;
     let front = get(&scene.fronts()[0].health(), "/metrics").await?;
     let gateway = get(&gateway.health(), "/metrics").await?;
-    let programs = [("Replica", &*replica), ("Signer", &*signer), ("Peer proxy", &*front), ("Gateway", &*gateway)];
+    let programs = [("Replica", &*replica), ("Signer", &*signer), ("Front", &*front), ("Gateway", &*gateway)];
     let page = reference::page(&programs, &written);
     if std::env::var_os("HOLDFAST_WRITE_DOCS").is_some() {
         fs::write(&path, &page)?;
