@@ -180,7 +180,7 @@ groups:
         annotations:
           summary: The guard of signer {{ $labels.instance }} has lost records
           description: An old copy may have been restored. The signer signs only transactions that recover your own funds.
-          runbook: docs/how-to/recover.md#the-signer-database-has-lost-records
+          runbook: docs/how-to/recover.md#the-guard-has-lost-records
       - alert: HoldfastJournalGrowsFast
         expr: sum(increase(holdfast_signer_journal_bytes_total{job="holdfast-signer"}[1d])) > 5e8
         labels: {severity: ticket}

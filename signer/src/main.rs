@@ -64,9 +64,9 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     VerifyShare(verify_share::Args),
     /// Restore the keys from backup shares
     Restore(restore::Args),
-    /// Make this signer work again after its disk, its token or its database was lost
+    /// Make this signer work again after its disk, its token or its guard was lost
     Recover(recover::Args),
-    /// Check that the keys belong to this node, and that the signer database is intact
+    /// Check that the keys belong to this node, and that the guard is intact
     Check(check::Args),
     /// Check that AWS or Vault still opens the seed, and record the result for the running signer
     CheckCustody(check_custody::Args),
@@ -102,7 +102,7 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     /// Show, export or verify the audit log (journal): who asked for what, and the verdict
     #[command(subcommand)]
     Journal(journal::Command),
-    /// Manage the signer database (guard), the record of what was signed
+    /// Manage the guard: the signer's database of what it has signed
     #[command(subcommand)]
     Guard(guard::Command),
     /// Recover the node's funds without the replicas: close all channels, and claim your outputs

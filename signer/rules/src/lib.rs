@@ -96,7 +96,7 @@ rules! {
     "While signing is restricted" {
         /// Everything that does not recover your own funds, while an operator has paused signing.
         Paused = "paused",
-        /// The same, while the signer database lacks records. Afterwards, new states of channels whose newest record
+        /// The same, while the guard lacks records. Afterwards, new states of channels whose newest record
         /// was lost. After a restore of the whole node, also new payments, withdrawals and forwards.
         GuardBehind = "guard-behind",
         /// A cooperative close of such a channel, until an operator has confirmed the peer's share. The same for a close

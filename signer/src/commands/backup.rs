@@ -20,7 +20,7 @@ use super::{
     node_id, share,
 };
 
-/// The backup does not contain the signer database, because an old copy of that is worse than none.
+/// The backup does not contain the guard, because an old copy of that is worse than none.
 #[derive(clap::Args)]
 #[command(after_help = "\
 Example, five shares of which any three restore the seed:

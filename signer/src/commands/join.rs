@@ -17,7 +17,7 @@ use super::{
     keys, node_id,
 };
 
-/// For a second signer, and for a new host after a signer's machine was lost. Creates no keys and no signer database:
+/// For a second signer, and for a new host after a signer's machine was lost. Creates no keys and no guard:
 /// it proves that this host has the keys of the node in the shared database, and then records the node id.
 #[derive(clap::Args)]
 #[command(after_help = "\
@@ -29,7 +29,7 @@ pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
     config: PathBuf,
-    /// Fail unless the signer database and the keys are of this node
+    /// Fail unless the guard and the keys are of this node
     #[arg(long, value_name = "ID")]
     expect_node_id: Option<PublicKey>,
 }

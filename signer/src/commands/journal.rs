@@ -21,7 +21,7 @@ use time::{
 
 use super::{failure::Failure, keys, node_id};
 
-/// These commands read the signer database themselves. They open the keys to verify each page, and do not disturb
+/// These commands read the guard themselves. They open the keys to verify each page, and do not disturb
 /// running signers.
 #[derive(clap::Subcommand)]
 pub enum Command {

@@ -207,9 +207,9 @@ impl Metrics {
         );
         registry.register("newest_term", "Newest term announced", term.clone());
         registry.register("channels", "Channels that the signer has a record of", channels.clone());
-        registry.register("ready", "Whether the last self-test of keys and database passed", ready.clone());
+        registry.register("ready", "Whether the last self-test of keys and guard passed", ready.clone());
         registry.register("paused", "Whether an operator has paused signing", paused.clone());
-        let sound = "0 if the signer database has lost records or is an old copy";
+        let sound = "0 if the guard has lost records or is an old copy";
         registry.register("guard_sound", sound, guard_sound.clone());
         let records_used = Gauge::default();
         registry.register("records_used_percent", "Fullest share of rules.max_records_mb", records_used.clone());
@@ -241,7 +241,7 @@ impl Metrics {
         registry.register("disk_free_bytes", "Space left on the disk of a folder", disk_free.clone());
         let rehearsal_ages = Family::<RehearsalLabel, Gauge>::default();
         registry.register("rehearsal_age_seconds", "Time since a self-test last succeeded", rehearsal_ages.clone());
-        let durable = "Time until a commit of the signer database was durable";
+        let durable = "Time until a commit of the guard was durable";
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";
         registry.register("guard_overtaken", overtaken, guard.overtaken.clone());

@@ -22,6 +22,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["channel quota"], "channel places"),
     Retired::everywhere(&["forwarding limit"], "daily repayment limit"),
     Retired::everywhere(&["peer proxy", "peer proxies"], "front"),
+    Retired::everywhere(&["signer database"], "guard"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

@@ -208,7 +208,7 @@ const SIGNER_DISK: Resource = Resource {
     check: Check {
         name: "signer-disk",
         severity: Risk,
-        risk: "a signer database on this disk grows with each payment, and the signer stops signing when it cannot write",
+        risk: "a guard on this disk grows with each payment, and the signer stops signing when it cannot write",
         remedy: "enlarge the disk, or find what else fills it. Delete none of the signer's files",
     },
 };

@@ -42,7 +42,7 @@ const DOWN: Check = Check {
 const OLD_PRIMARY: Check = Check {
     name: "guard-old-primary",
     severity: Risk,
-    risk: "a signer that reaches only this server finds an old copy of the signer database",
+    risk: "a signer that reaches only this server finds an old copy of the guard",
     remedy: "stop it, and make it a standby: docs/how-to/postgres.md#operate-it",
 };
 

@@ -92,12 +92,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         all.push(LEDGER.found("ledger", format!("it differs from the money by {}msat", facts.difference_msat)));
     }
     if let Some(count @ 1..) = facts.lost_channels {
-        all.push(
-            LOST.found(
-                "channels",
-                format!("still open, although the signer database or Postgres has lost them: {count}"),
-            ),
-        );
+        all.push(LOST.found("channels", format!("still open, although the guard or Postgres has lost them: {count}")));
     }
     if !facts.stopped.is_empty() {
         all.push(STOPPED.found("channels", format!("the signers refuse a step of {}", facts.stopped.join(", "))));
@@ -204,7 +199,7 @@ const BEHIND: Check = Check {
 };
 const UNKNOWN_PAYMENT: Check = Check {
     remedy: "put back the machine's newest disk. Without one, accept the loss, and run `holdfast-signer guard \
-        mark-restored` first only if the signer database is from the same snapshot: docs/how-to/recover.md",
+        mark-restored` first only if the guard is from the same snapshot: docs/how-to/recover.md",
     ..BEHIND
 };
 const LISTENING: Check = Check {

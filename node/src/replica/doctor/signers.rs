@@ -39,7 +39,7 @@ pub(super) fn judge(signers: &[Answer<Info>], us: &str) -> Vec<Finding> {
             all.push(UNCONFINED.found(subject, &setup.unconfined_reason));
         }
         if setup.guard_has_one_copy {
-            all.push(GUARD.found(subject, "it accepts a signer database without a second copy"));
+            all.push(GUARD.found(subject, "it accepts a guard without a second copy"));
         }
         all.extend(setup.watchtower.iter().flat_map(|tower| of_watchtower(tower, subject)));
     }
@@ -135,7 +135,7 @@ const BACKUP: Check = Check {
 const SINGLE: Check = Check {
     name: "signer-single",
     severity: Risk,
-    risk: "payments wait while it is down. If its disk has the signer database and fails, you must close all channels",
+    risk: "payments wait while it is down. If its disk has the guard and fails, you must close all channels",
     remedy: "add a second one: docs/how-to/high-availability.md#several-signers",
 };
 const SLOW: Check = Check {
@@ -171,7 +171,7 @@ const UNSEALED: Check = Check {
 const GUARD: Check = Check {
     name: "guard-copies",
     severity: Risk,
-    risk: "if you lose the signer database's machine, you must close all channels",
+    risk: "if you lose the guard's machine, you must close all channels",
     remedy: "add a synchronous standby, and remove `copies` from [guard.postgres]: docs/how-to/high-availability.md#several-signers",
 };
 const WATCHTOWER: Check = Check {

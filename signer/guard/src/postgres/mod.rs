@@ -311,7 +311,7 @@ impl Connections {
     async fn connect(&self) -> Result<Session, Failure> {
         let session = Session::connect(&self.guard.servers, PURPOSE).await?;
         if !session.client.query_typed_one(HAS_TABLES, &[]).await?.try_get::<_, bool>(0)? {
-            let why = "the database has no tables for the guard: see docs/how-to/postgres.md#the-signer-database";
+            let why = "the database has no tables for the guard: see docs/how-to/postgres.md#the-guard";
             return Err(Failure::Away(why.into()));
         }
         session.must_keep(self.guard.copies, TABLE).await?;

@@ -16,7 +16,7 @@ use super::{
     is_absent, name, open,
 };
 
-/// Use it only if you cannot bring back the newest signer database: docs/how-to/recover.md shows what to try first.
+/// Use it only if you cannot bring back the newest guard: docs/how-to/recover.md shows what to try first.
 /// Stop all signers first. No channel can continue afterwards, because nobody knows any more what was signed for it.
 #[derive(clap::Args)]
 #[command(after_help = "\

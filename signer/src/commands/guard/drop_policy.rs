@@ -6,7 +6,7 @@ use holdfast_signer::{config::SignerConfig, harden::confine, memory::on_clean_st
 
 use super::super::{confirm::ask, failure::Failure, node_id, run};
 
-/// It needs the node's seed, like every command that writes to the signer database. Stop the signer first if it keeps
+/// It needs the node's seed, like every command that writes to the guard. Stop the signer first if it keeps
 /// that database on its own disk.
 #[derive(clap::Args)]
 pub struct Args {

@@ -6,7 +6,7 @@ use holdfast_signer::{config::SignerConfig, harden::confine, memory::on_clean_st
 
 use super::super::{confirm::ask, failure::Failure, node_id, run};
 
-/// Run it after you have restored the signer database and the node's database from one backup, before you start a
+/// Run it after you have restored the guard and the node's database from one backup, before you start a
 /// signer. Otherwise, the node learns that its state is old only from its peers, and can publish a revoked commitment
 /// if none of them answers.
 #[derive(clap::Args)]

@@ -21,13 +21,13 @@ use super::failure::Failure;
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Print the SQL that prepares Postgres for the signer database
+    /// Print the SQL that prepares Postgres for the guard
     Schema(schema::Args),
-    /// Move the signer database to another store
+    /// Move the guard to another store
     Move(relocate::Args),
-    /// Tell the node that the signer database and its own were restored from a backup
+    /// Tell the node that the guard and its own database were restored from a backup
     MarkRestored(mark_restored::Args),
-    /// Continue after the signer database has lost records: all channels can then only be closed
+    /// Continue after the guard has lost records: all channels can then only be closed
     AcceptLoss(accept_loss::Args),
     /// Replace the blocks that the signers know with those of a bitcoind
     ResetChain(reset_chain::Args),

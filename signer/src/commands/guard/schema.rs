@@ -10,7 +10,7 @@ use crate::commands::Failure;
 Example, as the owner of the database:
   holdfast-signer guard schema | psql --set ON_ERROR_STOP=1 holdfast_guard
 
-You can run it again at any time, for example after an upgrade. See docs/how-to/postgres.md#the-signer-database.")]
+You can run it again at any time, for example after an upgrade. See docs/how-to/postgres.md#the-guard.")]
 pub struct Args {
     /// The role with which the signers log in. It must exist
     #[arg(long, value_name = "NAME", default_value = "holdfast_signer")]

@@ -69,7 +69,7 @@ pub enum Request {
         #[arg(long, value_name = "HEIGHT")]
         from_block: Option<u32>,
     },
-    /// Continue after the signer database has lost records
+    /// Continue after the guard has lost records
     AcceptLoss(Draft),
     /// Replace the blocks that the signers know with those of their bitcoind
     ResetChain {
