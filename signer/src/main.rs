@@ -99,7 +99,7 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     Allow(allow::Args),
     /// Add this host as a signer of an existing node
     Join(join::Args),
-    /// Show, export or verify the audit log (journal): who asked for what, and the verdict
+    /// Show, export or verify the signer's journal: who asked for what, and the verdict
     #[command(subcommand)]
     Journal(journal::Command),
     /// Manage the guard: the signer's database of what it has signed

@@ -12,7 +12,7 @@ fn the_page_of_all_rules_is_current() {
         "\
 # The signer's rules
 
-If the signer refuses a request, the error names the rule. So do the signer's log, its audit log and the metric
+If the signer refuses a request, the error names the rule. So do the signer's log, its journal and the metric
 `holdfast_signer_refusals_total{rule}`. Was [a request refused](../how-to/limits.md)? [What the
 signer checks](../explanation/signer.md) explains how the rules work together.
 

@@ -245,7 +245,7 @@ impl Metrics {
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";
         registry.register("guard_overtaken", overtaken, guard.overtaken.clone());
-        registry.register("journal_bytes", "Bytes added to the audit log", guard.journal_bytes.clone());
+        registry.register("journal_bytes", "Bytes added to the journal", guard.journal_bytes.clone());
         let certificate_remaining = Gauge::<f64, AtomicU64>::default();
         let until = "Time until the certificate of the signer or its CA expires";
         registry.register("certificate_remaining_seconds", until, certificate_remaining.clone());

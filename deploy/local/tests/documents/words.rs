@@ -23,6 +23,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["forwarding limit"], "daily repayment limit"),
     Retired::everywhere(&["peer proxy", "peer proxies"], "front"),
     Retired::everywhere(&["signer database"], "guard"),
+    Retired::everywhere(&["audit log"], "journal"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[];

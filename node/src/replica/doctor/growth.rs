@@ -229,7 +229,8 @@ const SIGNER_RECORDS: Resource = Resource {
         name: "signer-records",
         severity: Risk,
         risk: "at 100 %, the signers refuse small keysends or new channels, and later new invoices",
-        remedy: "look for a flood in the audit log, or give every signer more memory and raise rules.max_records_mb",
+        remedy: "look for a flood in the signers' journal, or give every signer more memory and raise \
+         rules.max_records_mb",
     },
 };
 

@@ -46,13 +46,13 @@ docs/how-to/sealed-signer.md leads from the image to a running signer.")]
         /// The signer's name. Keep it when you renew
         name: String,
     },
-    /// Print the audit log (journal), the pinned public keys (pins), the reserve's address or the log
+    /// Print the signer's journal, the pinned public keys (pins), the reserve's address or the log
     Show {
         #[command(flatten)]
         target: Target,
         /// What to print
         what: Shown,
-        /// For the audit log: only entries since a day (2026-01-31), a time, or a commit number
+        /// For the journal: only entries since a day (2026-01-31), a time, or a commit number
         #[arg(long, value_name = "WHEN", default_value = "0", hide_default_value = true)]
         since: String,
     },
@@ -83,7 +83,7 @@ Example:
 pub enum Shown {
     /// Who asked for what, as JSON with one line for each entry
     Journal,
-    /// Whether an entry of the audit log was changed or removed
+    /// Whether an entry of the journal was changed or removed
     JournalCheck,
     /// The node id and the wallet's descriptors
     Pins,
