@@ -35,9 +35,9 @@ pub enum Command {
     ///
     /// Exits with 69 if a part does not work, with 78 if there is a risk, and otherwise with 0.
     Doctor(doctor::Doctor),
-    /// Exercise each protection: the signers, their self-tests, a planned switchover and back, and an alert
+    /// Exercise each protection: the signers, their self-tests, a handover and back, and an alert
     ///
-    /// Moves no money. Payments pause for a moment at each switchover. Exits with 69 if a step fails.
+    /// Moves no money. Payments pause for a moment at each handover. Exits with 69 if a step fails.
     Drill(crate::commands::drill::Drill),
     /// After a loss: look at what is left, say what will come back, and recover it
     ///

@@ -24,9 +24,14 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["peer proxy", "peer proxies"], "front"),
     Retired::everywhere(&["signer database"], "guard"),
     Retired::everywhere(&["audit log"], "journal"),
+    Retired::everywhere(&["switchover", "switches over"], "handover"),
 ];
 
-const EXCEPTIONS: &[Exception] = &[];
+const EXCEPTIONS: &[Exception] = &[Exception {
+    within: "",
+    text: "switchover of postgres",
+    reason: "that is Patroni's word for a change of the primary",
+}];
 
 /// Words that users no longer read, and the word that has replaced them.
 struct Retired {

@@ -43,7 +43,7 @@ pub struct Drill {
     /// Also check that this file of `channel-backup export` opens, and has all channels
     #[arg(long, value_name = "FILE")]
     channel_backup: Option<PathBuf>,
-    /// Do not hand over the lead. A planned switchover pauses payments, and ends the leader, which its service manager
+    /// Do not hand over the lead. A handover pauses payments, and ends the leader, which its service manager
     /// must restart
     #[arg(long)]
     keep_leader: bool,
