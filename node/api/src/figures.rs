@@ -71,7 +71,7 @@ const GAUGES: &[(&str, &str)] = &[
     ("chain_lag_blocks", "Blocks that the leader is behind bitcoind"),
     ("certificate_remaining_seconds", "Time until this replica's certificate or its CA expires; negative afterwards"),
     ("doctor_findings", "What the doctor found within the last minute"),
-    ("rehearsal_age_seconds", "Time since a self-test of this replica last succeeded; since 1970 if it never has"),
+    ("rehearsal_age_seconds", "Time since a rehearsal of this replica last succeeded; since 1970 if it never has"),
     ("peers", "Peers connected to the leader"),
     ("peers_away", "Disconnected peers that the leader keeps trying to reach"),
     ("peers_with_backup", "Peers connected to the leader that hold an encrypted backup of its channels"),

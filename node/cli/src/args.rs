@@ -35,7 +35,7 @@ pub enum Command {
     ///
     /// Exits with 69 if a part does not work, with 78 if there is a risk, and otherwise with 0.
     Doctor(doctor::Doctor),
-    /// Exercise each protection: the signers, their self-tests, a handover and back, and an alert
+    /// Exercise each protection: the signers, their rehearsals, a handover and back, and an alert
     ///
     /// Moves no money. Payments pause for a moment at each handover. Exits with 69 if a step fails.
     Drill(crate::commands::drill::Drill),

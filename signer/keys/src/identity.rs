@@ -74,7 +74,7 @@ pub fn prove(identity: &dyn NodeIdentity) -> Result<(), CustodyError> {
     let digest: Zeroizing<[u8; 32]> = random()?;
     let signature = identity.sign(&digest)?;
     if secp().recover_ecdsa(&Message::from_digest(*digest), &signature) != Ok(node_id) {
-        return Err(CustodyError::Wrong(format!("self-test: the signature is not by {node_id}")));
+        return Err(CustodyError::Wrong(format!("a test signature is not by {node_id}")));
     }
     let ours = loop {
         // Nearly every value is a key: all but one in 2^127.
@@ -83,11 +83,10 @@ pub fn prove(identity: &dyn NodeIdentity) -> Result<(), CustodyError> {
         }
     };
     // The other side of the same exchange.
-    let shared = node_id
-        .mul_tweak(secp(), &Scalar::from(ours))
-        .map_err(|_| CustodyError::Wrong("self-test: a key of zero".into()))?;
+    let shared =
+        node_id.mul_tweak(secp(), &Scalar::from(ours)).map_err(|_| CustodyError::Wrong("a test key is zero".into()))?;
     match *identity.ecdh(&ours.public_key(secp()))? == sha256::Hash::hash(&shared.serialize()).to_byte_array() {
         true => Ok(()),
-        false => Err(CustodyError::Wrong(format!("self-test: the shared secret is not that of {node_id}"))),
+        false => Err(CustodyError::Wrong(format!("the shared secret of a test is not that of {node_id}"))),
     }
 }

@@ -149,11 +149,7 @@ fn next_steps(args: &Args, from: &SignerConfig, to: &SignerConfig, own_directory
     steps.push(format!("holdfast-signer check --config {file}, then holdfast-signer run --config {file}"));
     steps.push(retirement(unused, from));
     let steps: Vec<_> = (1..).zip(steps).map(|(number, step)| format!("  {number}. {step}\n")).collect();
-    format!(
-        "backend {} now holds the seed as well, and has passed its self-test. Next steps:\n{}",
-        target.name,
-        steps.concat()
-    )
+    format!("backend {} now holds the seed as well, and its keys work. Next steps:\n{}", target.name, steps.concat())
 }
 
 /// The last step. Each signer has a data directory of its own, but signers may share everything else.

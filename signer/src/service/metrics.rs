@@ -207,7 +207,7 @@ impl Metrics {
         );
         registry.register("newest_term", "Newest term announced", term.clone());
         registry.register("channels", "Channels that the signer has a record of", channels.clone());
-        registry.register("ready", "Whether the last self-test of keys and guard passed", ready.clone());
+        registry.register("ready", "Whether the last rehearsal of keys and guard passed", ready.clone());
         registry.register("paused", "Whether an operator has paused signing", paused.clone());
         let sound = "0 if the guard has lost records or is an old copy";
         registry.register("guard_sound", sound, guard_sound.clone());
@@ -240,7 +240,7 @@ impl Metrics {
         let disk_free = Family::<FolderLabel, Gauge>::default();
         registry.register("disk_free_bytes", "Space left on the disk of a folder", disk_free.clone());
         let rehearsal_ages = Family::<RehearsalLabel, Gauge>::default();
-        registry.register("rehearsal_age_seconds", "Time since a self-test last succeeded", rehearsal_ages.clone());
+        registry.register("rehearsal_age_seconds", "Time since a rehearsal last succeeded", rehearsal_ages.clone());
         let durable = "Time until a commit of the guard was durable";
         registry.register("guard_commit_seconds", durable, guard.commit_seconds.clone());
         let overtaken = "Commits decided again because another signer's came first";

@@ -38,7 +38,7 @@ pub(super) async fn keep_testing(core: Arc<SignerCore>, pace: Pace) {
         let tested = Arc::clone(&core);
         // A panic is a bug in a backend. The next test shows whether it persists.
         if let Err(error) = task::spawn_blocking(move || tested.self_test()).await {
-            tracing::error!(%error, "the self-test panicked");
+            tracing::error!(%error, "the rehearsal panicked");
         }
         was_silent = core.warn_of_silence(was_silent);
     }

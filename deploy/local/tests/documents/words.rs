@@ -25,6 +25,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["signer database"], "guard"),
     Retired::everywhere(&["audit log"], "journal"),
     Retired::everywhere(&["switchover", "switches over"], "handover"),
+    Retired::everywhere(&["self-test"], "rehearsal"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {

@@ -166,7 +166,7 @@ impl Report {
         let mut text: String = self.findings.iter().map(|(finding, by)| self.paragraph(finding, by)).collect();
         let rehearsals = shown::all(&self.rehearsals);
         if !rehearsals.is_empty() {
-            text += &format!("Self-tests:\n{}\n", shown::table(&rehearsals, &["name", "subject", "success_time"], ""));
+            text += &format!("Rehearsals:\n{}\n", shown::table(&rehearsals, &["name", "subject", "success_time"], ""));
         }
         if !self.forecasts.is_empty() {
             let rows: Vec<_> = self.forecasts.iter().map(forecast_row).collect();
