@@ -29,7 +29,7 @@ Example, after you have stopped the signer:
   holdfast-signer rescue --config signer.toml --login-file /var/lib/bitcoind/.cookie --wait
 
 Shows what it will do, and asks before it closes anything. You can interrupt it and run it again at any time. Read
-docs/how-to/recover.md#emergency-sweep first.")]
+docs/how-to/recover.md#rescue first.")]
 pub struct Args {
     /// The signer's configuration
     #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]

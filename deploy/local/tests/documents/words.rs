@@ -26,6 +26,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["audit log"], "journal"),
     Retired::everywhere(&["switchover", "switches over"], "handover"),
     Retired::everywhere(&["self-test"], "rehearsal"),
+    Retired::everywhere(&["emergency sweep"], "rescue"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {

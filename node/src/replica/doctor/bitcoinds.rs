@@ -69,7 +69,7 @@ const PROXY: Check = Check {
 const TIMEOUT: Check = Check {
     name: "bitcoind-timeout",
     severity: Risk,
-    risk: "an emergency sweep cannot find UTXOs through it, and the node cannot verify public channels from pruned blocks",
+    risk: "a rescue cannot find UTXOs through it, and the node cannot verify public channels from pruned blocks",
     remedy: "let its proxy wait 30 minutes for an answer: docs/how-to/bitcoinds.md",
 };
 const FEES: Check = Check {

@@ -87,7 +87,7 @@ pub(super) fn check_export(export: &ChannelBackup, open: &[String]) -> Result<()
 const WATCHTOWER: Check = Check {
     name: "watchtower-rehearsal",
     severity: Risk,
-    risk: "neither the watchtower nor an emergency sweep could close each channel",
+    risk: "neither the watchtower nor a rescue could close each channel",
     remedy: "for a channel, make a payment through it, which renews its record. For bitcoind, see docs/how-to/bitcoinds.md",
 };
 const CUSTODY: Check = Check {
