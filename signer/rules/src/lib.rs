@@ -148,7 +148,7 @@ rules! {
         /// limit. Also a new channel without a free place or without anchors, and more HTLCs than a channel has
         /// slots.
         LossBound = "loss-bound",
-        /// A payment of yours without an order, while forwards in flight take its headroom. The node asks again
+        /// A payment of yours without an order, while forwards in flight take its room. The node asks again
         /// until the payment's time is up, so this is no fault, and raises no alert.
         NoRoom = "no-room",
     }

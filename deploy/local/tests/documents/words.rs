@@ -27,6 +27,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["switchover", "switches over"], "handover"),
     Retired::everywhere(&["self-test"], "rehearsal"),
     Retired::everywhere(&["emergency sweep"], "rescue"),
+    Retired::everywhere(&["headroom"], "room"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {
