@@ -28,6 +28,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["self-test"], "rehearsal"),
     Retired::everywhere(&["emergency sweep"], "rescue"),
     Retired::everywhere(&["headroom"], "room"),
+    Retired::everywhere(&["acceptor"], "screener"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {

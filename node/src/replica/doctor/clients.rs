@@ -87,7 +87,7 @@ const UNATTENDED: Check = Check {
 const NO_SCREENER: Check = Check {
     name: "screener-none",
     severity: Risk,
-    risk: "the node accepts channels without asking your channel acceptor",
+    risk: "the node accepts channels without asking your screener",
     remedy: "start your program, and check its macaroon: docs/how-to/peers.md#screen-new-channels",
 };
 const LATE: Check = Check {
