@@ -29,6 +29,10 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["emergency sweep"], "rescue"),
     Retired::everywhere(&["headroom"], "room"),
     Retired::everywhere(&["acceptor"], "screener"),
+    Retired::everywhere(
+        &["peer without a channel", "peers without a channel", "peers without a confirmed channel"],
+        "stranger",
+    ),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {
