@@ -95,7 +95,7 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     /// Show the limits, or set the daily allowance: what the node may spend without an order
     #[command(subcommand)]
     Limits(limits::Command),
-    /// Give a one-time override for a request that exceeded a limit
+    /// Give an override for a request that exceeded a limit
     Allow(allow::Args),
     /// Add this host as a signer of an existing node
     Join(join::Args),

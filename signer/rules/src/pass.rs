@@ -28,7 +28,7 @@ impl Pass {
             "replicas would not wait for {rule}"
         );
         let (sat, id) = (self.msat.div_ceil(1000), self.purpose);
-        rule.refuse(format!("{why}: to let this request pass, run `{ALLOW_COMMAND} {sat}sat {id}`"))
+        rule.refuse(format!("{why}: to override this once, run `{ALLOW_COMMAND} {sat}sat {id}`"))
     }
 
     /// Refuses unless this pass was given.

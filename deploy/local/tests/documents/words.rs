@@ -33,6 +33,7 @@ const RETIRED: &[Retired] = &[
         &["peer without a channel", "peers without a channel", "peers without a confirmed channel"],
         "stranger",
     ),
+    Retired::everywhere(&["a pass", "the pass", "one-time override"], "override"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {

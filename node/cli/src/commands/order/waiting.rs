@@ -242,7 +242,7 @@ fn items(order: &v1::Order, size: usize, network: Network) -> Vec<Item> {
         Some(Change::Pass(pass)) => add(
             "pass",
             Some(pass.amount_sat),
-            format!("{}, which can pay anybody: find it in the signers' journal", hex::encode(pass.id)),
+            format!("{}, an override that can pay anybody: find it in the signers' journal", hex::encode(pass.id)),
         ),
         Some(Change::Limits(v1::SetLimitsRequest { daily_allowance_sat: None })) => {
             add("allowance", None, "5 % of the daily loss limit, without orders".into())
