@@ -59,7 +59,7 @@ impl Config for GatewayConfig {
 
     fn check(&self, _: &Document<'_>) -> Result<(), String> {
         if self.receipts && self.pins.is_none() {
-            return Err("receipts needs pins: save what `holdfast-signer pins` prints, and name that file".into());
+            return Err("receipts needs `pins`: save what `holdfast-signer pins` prints, and name that file".into());
         }
         if self.replicas.endpoints.is_empty() {
             return Err("replicas.endpoints is empty: add the host:port of each replica".into());

@@ -34,6 +34,7 @@ const RETIRED: &[Retired] = &[
         "stranger",
     ),
     Retired::everywhere(&["a pass", "the pass", "one-time override"], "override"),
+    Retired::everywhere(&["pinned public key", "the pins", "needs pins", "and pins"], "pinned keys"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[Exception {

@@ -68,10 +68,8 @@ impl Doctor {
         };
         let leader = (!report.has_leader).then(|| NO_LEADER.found("replicas", "none that answers leads"));
         let own = doctor::certificate("this operator", cluster.credentials().expires(), SystemTime::now());
-        let pins = cluster
-            .pins()
-            .is_none()
-            .then(|| NO_PINS.found("this operator", "the configuration has no pinned public keys"));
+        let pins =
+            cluster.pins().is_none().then(|| NO_PINS.found("this operator", "the configuration has no pinned keys"));
         for finding in [leader, own, backup, pins].into_iter().flatten() {
             report.add(finding, None);
         }

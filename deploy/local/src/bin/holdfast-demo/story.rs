@@ -140,7 +140,9 @@ async fn introduce(deployment: &Deployment) -> Result<()> {
     detail(&format!("{} leads in term {}", info.replica, info.term));
     let signers: Vec<_> = deployment.signers().iter().map(Signer::name).collect();
     detail(&format!("{} sign for it over mTLS, and share a record of what they have signed", signers.join(" and ")));
-    detail("it has the protections that `holdfast init` writes: a daily loss limit, a watchtower, roles and pins");
+    detail(
+        "it has the protections that `holdfast init` writes: a daily loss limit, a watchtower, roles and pinned keys",
+    );
     let fronts: Vec<_> = deployment.fronts().iter().map(Front::name).collect();
     detail(&format!("{} hold its connections to peers, and no key of the node", fronts.join(" and ")));
     let bitcoinds: Vec<_> = deployment.bitcoinds().iter().map(|bitcoind| bitcoind.process().name()).collect();

@@ -46,7 +46,7 @@ docs/how-to/sealed-signer.md leads from the image to a running signer.")]
         /// The signer's name. Keep it when you renew
         name: String,
     },
-    /// Print the signer's journal, the pinned public keys (pins), the reserve's address or the log
+    /// Print the signer's journal, the pinned keys, the reserve's address or the log
     Show {
         #[command(flatten)]
         target: Target,
