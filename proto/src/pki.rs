@@ -185,17 +185,17 @@ pub fn show(certificate: &Path) -> Result<Shown, PkiError> {
 pub enum PkiError {
     #[error("{} exists already, and is never overwritten", .0.display())]
     Exists(PathBuf),
-    #[error("{} belongs to another authority than the one that issues", .0.display())]
+    #[error("{} belongs to another CA than the one that issues", .0.display())]
     OtherAuthority(PathBuf),
     #[error("cannot write {}: {source}", file.display())]
     Write { file: PathBuf, source: std::io::Error },
-    #[error("{} is not a Holdfast authority: {why}", file.display())]
+    #[error("{} is not a Holdfast CA: {why}", file.display())]
     NotAnAuthority { file: PathBuf, why: String },
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
     File(#[from] TlsError),
-    #[error("the authority's files do not match: {0}")]
+    #[error("the CA's files do not match: {0}")]
     Unusable(TlsError),
     #[error("cannot create a key or certificate: {0}")]
     Crypto(#[from] rcgen::Error),

@@ -42,7 +42,7 @@ fn metrics(front: &Front, credentials: &Credentials) -> String {
     for (name, help, value) in [
         ("ready", "1 if the load balancer should send peers here", front.readiness().is_ok().into()),
         ("term", "The term of the leader that this front follows, or 0", front.term().unwrap_or(0)),
-        ("certificate_remaining_seconds", "Time until its certificate or its authority expires", left.as_secs()),
+        ("certificate_remaining_seconds", "Time until its certificate or its CA expires", left.as_secs()),
     ] {
         registry.register(name, help, ConstGauge::new(value.cast_signed()));
     }

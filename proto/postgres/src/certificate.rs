@@ -32,7 +32,7 @@ pub(crate) fn explain_server(error: &(dyn Error + 'static)) -> Option<String> {
             )
         }
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "was issued by no authority in ca_file: add the certificate of its issuer to that file".into()
+            "was issued by no CA in ca_file: add the certificate of its issuer to that file".into()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "has expired: renew it".into(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {

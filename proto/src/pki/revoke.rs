@@ -28,7 +28,7 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
         let der = first_certificate(read(certificate)?.as_bytes(), certificate)?;
         let parsed = parse(&der).map_err(unreadable(certificate))?;
         if parsed.is_ca() {
-            let why = "it is an authority's: name the certificate of a machine or an operator".into();
+            let why = "it is a CA's: name the certificate of a machine or an operator".into();
             return Err(TlsError::Unusable { file: certificate.clone(), why }.into());
         }
         if parsed.verify_signature(Some(own.public_key())).is_err() {

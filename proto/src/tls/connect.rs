@@ -145,7 +145,7 @@ pub(super) fn explain_certificate(problem: &CertificateError) -> String {
     match problem {
         CertificateError::Other(OtherError(inner)) => inner.to_string(),
         CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-            "the certificate was issued by another authority".into()
+            "the certificate was issued by another CA".into()
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => "the certificate has expired".into(),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
@@ -161,7 +161,7 @@ fn explain_alert(alert: AlertDescription) -> ConnectFailure {
     match alert {
         // With a bad signature, the issuer has the name of the right authority but another key.
         AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-            ConnectFailure::OurCertificate("it was issued by another authority".into())
+            ConnectFailure::OurCertificate("it was issued by another CA".into())
         }
         AlertDescription::CertificateExpired => {
             ConnectFailure::OurCertificate("it has expired, or is not valid yet".into())

@@ -31,7 +31,7 @@ pub enum TlsError {
     Expired { file: PathBuf, since: String },
     #[error("{} is not valid before {from}: is this machine's clock right?", file.display())]
     NotYetValid { file: PathBuf, from: String },
-    #[error("{} was not issued by the authority in {}", file.display(), ca.display())]
+    #[error("{} was not issued by the CA in {}", file.display(), ca.display())]
     OtherAuthority { file: PathBuf, ca: PathBuf },
     #[error("{} is not the key of {}", key.display(), certificate.display())]
     KeyMismatch { key: PathBuf, certificate: PathBuf },

@@ -57,7 +57,7 @@ async fn a_server_of_another_role_domain_or_authority_is_refused() {
     let cases = [
         (ca.leaf(&["spiffe://d/replica/b"]), "spiffe://d/replica/b, not to a signer"),
         (ca.leaf(&["spiffe://e/signer/s"]), "outside our trust domain d"),
-        (stranger.leaf(&["spiffe://d/signer/s"]), "another authority"),
+        (stranger.leaf(&["spiffe://d/signer/s"]), "another CA"),
     ];
     for (credentials, says) in cases {
         let server = Echo::start(credentials).await;
@@ -100,8 +100,7 @@ async fn a_revoked_certificate_is_refused_by_both_sides_without_a_restart() {
     assert!(load(&stolen, &ca).unwrap_err().to_string().contains("revokes it"));
     // Into a folder that has the old ca.pem.
     pki::issue(folder.path(), Role::Signer, "new", &folder.path().join("stolen"), pki::LEAF_LIFETIME).unwrap();
-    for (certificate, says) in [(issue(&foreign, Role::Signer, "s").certificate, "not issued by"), (ca, "authority's")]
-    {
+    for (certificate, says) in [(issue(&foreign, Role::Signer, "s").certificate, "not issued by"), (ca, "CA's")] {
         assert!(pki::revoke(folder.path(), &[certificate]).unwrap_err().to_string().contains(says));
     }
 }
@@ -166,7 +165,7 @@ async fn a_refused_client_learns_that_its_certificate_is_wrong() {
     let server = Echo::start(ca.leaf(&["spiffe://d/signer/s"])).await;
     let client = stranger.with_roots_of(&ca, "spiffe://d/replica/a");
     let error = reach(&server.endpoint, &client, Role::Signer, PATIENCE).await.unwrap_err();
-    assert_eq!(error.why, ConnectFailure::OurCertificate("it was issued by another authority".into()));
+    assert_eq!(error.why, ConnectFailure::OurCertificate("it was issued by another CA".into()));
     let status = caller_as_seen(connect_lazy(&server.endpoint, &client, Role::Signer)).await.unwrap_err();
     assert_eq!(ConnectError::in_chain(&status), Some(error), "{status:?}");
 }
@@ -184,7 +183,7 @@ async fn the_server_refuses_clients_by_itself() {
         ("another domain", Some(ca.issue(&["spiffe://e/replica/a"], Dates::Now))),
         ("expired", Some(ca.issue(&["spiffe://d/replica/a"], Dates::Past))),
         ("not yet valid", Some(ca.issue(&["spiffe://d/replica/a"], Dates::Future))),
-        ("another authority", Some(stranger.issue(&["spiffe://d/replica/a"], Dates::Now))),
+        ("another CA", Some(stranger.issue(&["spiffe://d/replica/a"], Dates::Now))),
     ];
     for (name, misfit) in misfits {
         assert!(!raw_client_gets_through(&server, &ca, misfit, &rustls::version::TLS13).await, "{name}");
@@ -302,7 +301,7 @@ fn our_own_bad_files_are_named() {
         (ca.issue(&["spiffe://d/root/a"], Dates::Now), "`root` is not a role"),
         (ca.issue(&[good], Dates::Past), "expired on"),
         (ca.issue(&[good], Dates::Future), "not valid before"),
-        (stranger.issue(&[good], Dates::Now), "not issued by the authority in"),
+        (stranger.issue(&[good], Dates::Now), "not issued by the CA in"),
         (Issued { pem: "junk".into(), key: ca.issue(&[good], Dates::Now).key }, "no certificate in PEM"),
     ];
     for (issued, says) in cases {

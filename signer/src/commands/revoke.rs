@@ -62,7 +62,7 @@ fn parse(text: &str, caller: &Identity) -> Result<Identity, Failure> {
         }
         Role::Signer => Err(wrong(format!(
             "{identity} may not call signers anyway. To shut out a stolen certificate of a signer, run `holdfast pki \
-             revoke` at the certificate authority: see docs/how-to/operators.md"
+             revoke` at the CA: see docs/how-to/operators.md"
         ))),
     }
 }
@@ -94,7 +94,7 @@ mod tests {
         for (text, says) in [
             ("operator/alice", "your own"),
             ("spiffe://lightning.example/operator/alice", "your own"),
-            ("signer/1", "certificate authority"),
+            ("signer/1", "at the CA"),
             ("replica-2", "must be like"),
             ("replica/", "must be like"),
         ] {

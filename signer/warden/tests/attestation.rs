@@ -131,7 +131,7 @@ fn only_operators_get_in_and_only_the_listed_ones_change_anything() {
     refused(machine.call_as("ann", "certify", &["--dir", "ca", "one"]), 77, "not among the image's `operators`");
     refused(machine.call_as("ann", "show", &["log"]), 77, "not among");
     ok(site.run("admin", &["pki", "init", "--dir", "foreign", "--domain", "sealed.test"]));
-    refused(machine.call("certify", &["--dir", "foreign", "one"]), 65, "authority");
+    refused(machine.call("certify", &["--dir", "foreign", "one"]), 65, "not issued by the CA");
     ok(site.run("admin", &["pki", "issue", "--dir", "foreign", "--out", "foreign", "operator", "admin"]));
     let foreign =
         ["--cert", "foreign/operator-admin.pem", "--key", "foreign/operator-admin.key", "--ca", "foreign/ca.pem"];

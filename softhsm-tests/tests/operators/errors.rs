@@ -65,7 +65,7 @@ async fn a_misconfigured_replica_exits_with_one_clear_line() {
     pki::init(&elsewhere, "elsewhere.example").unwrap();
     let mut stranger = pki::issue(&elsewhere, Role::Replica, "stranger", &dir.join("out"), day).unwrap();
     stranger.ca = issue(Role::Replica, "known", day).ca;
-    bad.ends_as(&stranger, CONFIG, &["replica-stranger.pem", "not issued by the authority"]);
+    bad.ends_as(&stranger, CONFIG, &["replica-stranger.pem", "not issued by the CA"]);
     let exposed = issue(Role::Replica, "exposed", day);
     Command::new("chmod").args(["644", &exposed.key.display().to_string()]).status().unwrap();
     bad.ends_as(&exposed, CONFIG, &["may be read by others", "chmod 600"]);

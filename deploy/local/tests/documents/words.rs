@@ -35,13 +35,22 @@ const RETIRED: &[Retired] = &[
     ),
     Retired::everywhere(&["a pass", "the pass", "one-time override"], "override"),
     Retired::everywhere(&["pinned public key", "the pins", "needs pins", "and pins"], "pinned keys"),
+    Retired::everywhere(&["authority", "authorities"], "CA"),
 ];
 
-const EXCEPTIONS: &[Exception] = &[Exception {
-    within: "",
-    text: "switchover of postgres",
-    reason: "that is Patroni's word for a change of the primary",
-}];
+const EXCEPTIONS: &[Exception] = &[
+    Exception {
+        within: "",
+        text: "switchover of postgres",
+        reason: "that is Patroni's word for a change of the primary",
+    },
+    Exception { within: "", text: "certificate authority", reason: "it spells out the abbreviation" },
+    Exception {
+        within: "proto/src/pki.rs",
+        text: "holdfast authority of",
+        reason: "the certificates of existing nodes name their issuer so",
+    },
+];
 
 /// Words that users no longer read, and the word that has replaced them.
 struct Retired {

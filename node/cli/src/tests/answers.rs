@@ -78,7 +78,7 @@ async fn errors_say_what_to_do() {
         + &fs::read_to_string(stranger.file("ca.pem")).unwrap();
     fs::write(stranger.file("both.pem"), both).unwrap();
     let (cert, key) = (stranger.file("operator-alice.pem"), stranger.file("operator-alice.key"));
-    for (ca, text) in [("both.pem", "refused our certificate"), ("ca.pem", "authority")] {
+    for (ca, text) in [("both.pem", "refused our certificate"), ("ca.pem", "another CA")] {
         let line = ["-e", &endpoint, "--cert", &cert, "--key", &key, "--ca", &stranger.file(ca), "info"];
         let failure = holdfast(&line).await.unwrap_err();
         assert!(failure.exit == Exit::Config && failure.message.contains(text), "{failure}");

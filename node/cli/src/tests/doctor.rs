@@ -82,11 +82,7 @@ async fn a_refused_certificate_is_named_instead_of_a_restart() {
     let answer = v1::DiagnoseResponse { findings: vec![down], leading: true, ..Default::default() };
     let (leader, _stop) = trust.start(Fake::leading().answers("diagnose", &answer)).await;
     let text = operate(&trust, &[&leader, &refused], &["doctor"]).await.unwrap().text;
-    assert_eq!(
-        ["another authority", "renew its certificate"].map(|words| text.matches(words).count()),
-        [2, 2],
-        "{text}"
-    );
+    assert_eq!(["another CA", "renew its certificate"].map(|words| text.matches(words).count()), [2, 2], "{text}");
 }
 
 #[tokio::test]

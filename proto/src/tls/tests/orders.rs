@@ -40,7 +40,7 @@ fn an_operators_order_is_valid_and_a_changed_one_is_not() {
 fn only_a_valid_certificate_of_an_operator_can_sign() {
     let (ca, stranger) = (Ca::new("d"), Ca::new("d"));
     let signer = ca.leaf(&["spiffe://d/signer/s"]);
-    assert!(refused(&signer, &order(&stranger.leaf(&[ALICE]))).contains("another authority"));
+    assert!(refused(&signer, &order(&stranger.leaf(&[ALICE]))).contains("another CA"));
     assert!(refused(&signer, &order(&ca.leaf(&["spiffe://d/replica/a"]))).contains("not an operator"));
     assert!(refused(&signer, &order(&ca.leaf(&["spiffe://e/operator/alice"]))).contains("outside our trust domain"));
     assert!(refused(&signer, &SignedOrder::default()).contains("no certificate"));
@@ -65,5 +65,5 @@ fn an_order_carries_the_certificates_up_to_the_authority() {
     let mut signed = order(&alice);
     orders::verify(&signer, &signed).unwrap();
     signed.certificates.truncate(1);
-    assert!(refused(&signer, &signed).contains("another authority"));
+    assert!(refused(&signer, &signed).contains("another CA"));
 }

@@ -297,5 +297,5 @@ fn wrong_certificates_are_an_outage_and_no_refusal() {
     let config = server.config(Duration::from_millis(200));
     let strangers = other.credentials(Role::Replica);
     let error = RemoteKeys::connect(config, strangers, TERM, Destinations::Signer).err().unwrap();
-    assert!(matches!(&error, Error::Unavailable { what, .. } if what.contains("another authority")), "{error}");
+    assert!(matches!(&error, Error::Unavailable { what, .. } if what.contains("another CA")), "{error}");
 }
