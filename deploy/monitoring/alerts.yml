@@ -395,7 +395,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: Today's on-chain fees exceed their limit
-          description: Fees are high, many channels are closing, or a hijacked replica wastes your coins.
+          description: Fees are high, many channels are closing, or a hijacked replica wastes your money.
           runbook: docs/how-to/alerts.md#fees-exceed-their-limit
       - alert: HoldfastBreach
         # The metric exists only while a breach is unpunished.
@@ -556,7 +556,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The wallet may not be able to pay for closing all channels
-          description: Its coins are below the reserve, or too few for today's fees. Send a coin to `holdfast address`.
+          description: Its UTXOs are below the reserve, or too few for today's fees. Send bitcoin to `holdfast address`.
       - alert: HoldfastDatabaseBehind
         expr: holdfast_database_behind == 1
         labels: {severity: page}
@@ -635,7 +635,7 @@ groups:
           description: The leader is down, bids too little, or is hijacked. They also punish every breach first.
           runbook: docs/how-to/alerts.md#the-watchtower-has-acted
       - alert: HoldfastWatchtowerStuck
-        # A claim may have to wait one block for a coin.
+        # A claim may have to wait one block for a UTXO.
         expr: max(holdfast_signer_watchtower_stuck_claims{job="holdfast-signer"}) > 0
         for: 30m
         labels: {severity: page}

@@ -69,7 +69,7 @@ impl Proposal {
         let mut transaction = given.unsigned_tx.clone();
         let mut psbt = Psbt::from_unsigned_tx(transaction.clone()).map_err(|error| error.to_string())?;
         if transaction.input.is_empty() {
-            return Err("has no inputs: let your wallet choose the coins".into());
+            return Err("has no inputs: let your wallet choose the UTXOs".into());
         }
         for (index, (input, described)) in transaction.input.iter_mut().zip(&given.inputs).enumerate() {
             psbt.inputs[index] = fixed(input, described).map_err(|why| format!("input {index} {why}"))?;
@@ -105,7 +105,7 @@ fn fixed(input: &mut TxIn, described: &psbt::Input) -> Result<psbt::Input, &'sta
         Some(parent) => parent.output.get(input.previous_output.vout as usize),
         None => described.witness_utxo.as_ref(),
     };
-    let coin = coin.ok_or("does not show the coin that it spends: export the PSBT from a wallet that knows it")?;
+    let coin = coin.ok_or("does not show the UTXO that it spends: export the PSBT from a wallet that knows it")?;
     if described.sighash_type.is_some_and(|kind| kind.to_u32() > EcdsaSighashType::All.to_u32()) {
         return Err(PARTLY_SIGNED);
     }
@@ -117,7 +117,7 @@ fn fixed(input: &mut TxIn, described: &psbt::Input) -> Result<psbt::Input, &'sta
         let program = described.redeem_script.as_deref().or(finalised);
         let program = program.filter(|program| is_version_0(program) && program.to_p2sh() == coin.script_pubkey);
         let push = program.and_then(|program| PushBytesBuf::try_from(program.to_bytes()).ok());
-        let push = push.ok_or("is not SegWit, so its signature could change the txid: choose other coins")?;
+        let push = push.ok_or("is not SegWit, so its signature could change the txid: choose other UTXOs")?;
         input.script_sig = ScriptBuf::builder().push_slice(push).into_script();
         kept.redeem_script = program.map(Script::to_owned);
     }

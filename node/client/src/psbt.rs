@@ -37,7 +37,7 @@ impl WalletFile {
     pub fn proposal(&self) -> Result<Proposal, String> {
         match self {
             Self::Psbt(psbt) => Proposal::new(psbt),
-            Self::Transaction(_) => Err("is a transaction, which does not show its coins: export it as a PSBT".into()),
+            Self::Transaction(_) => Err("is a transaction, which does not show its UTXOs: export it as a PSBT".into()),
         }
     }
 
@@ -174,7 +174,7 @@ mod tests {
         }
         let mut unknown = spending(p2wpkh());
         unknown.unsigned_tx.input[0].previous_output.vout = 1;
-        assert!(Proposal::new(&unknown).unwrap_err().contains("does not show the coin"));
+        assert!(Proposal::new(&unknown).unwrap_err().contains("does not show the UTXO"));
         assert!(WalletFile::Psbt(Box::new(unknown)).signed().is_err());
     }
 }

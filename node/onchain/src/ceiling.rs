@@ -30,7 +30,7 @@ impl Onchain {
                 && seen.replace(height) != Some(height)
                 && let Err(error) = self.send_excess(ceiling_sat, height).await
             {
-                tracing::warn!(%error, "cannot send the coins above wallet.ceiling_sat to the cold wallet");
+                tracing::warn!(%error, "cannot send the money above wallet.ceiling_sat to the cold wallet");
             }
         }
     }
@@ -61,7 +61,7 @@ impl Onchain {
                 // The large coins may be worth moving, though the small ones are too dear or too many.
                 _ if amount_sat > ceiling_sat / 5 => amount_sat /= 2,
                 Ok(fee) => {
-                    tracing::info!(free_sat, %fee, "the coins above wallet.ceiling_sat wait for lower fees");
+                    tracing::info!(free_sat, %fee, "the money above wallet.ceiling_sat waits for lower fees");
                     return Ok(());
                 }
                 Err(refusal) => return Err(wallet_error(refusal)),
@@ -79,7 +79,7 @@ impl Onchain {
             index.used();
         }
         let txid = sent?.compute_txid();
-        tracing::info!(%txid, amount_sat, %address, "sent coins to the cold wallet");
+        tracing::info!(%txid, amount_sat, %address, "sent money to the cold wallet");
         Ok(())
     }
 }

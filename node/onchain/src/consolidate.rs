@@ -87,7 +87,7 @@ impl Onchain {
             match self.merge(wanted, None, None).await {
                 Ok(None) => continue,
                 Ok(Some(_)) => {}
-                Err(error) => tracing::warn!(%error, "cannot merge small coins"),
+                Err(error) => tracing::warn!(%error, "cannot merge small UTXOs"),
             }
             self.kv.put(namespace, name, height.to_be_bytes().to_vec());
         }
@@ -113,7 +113,7 @@ impl Onchain {
         // A later bump takes its fee from the only output.
         let drains = coins.psbt.unsigned_tx.output.first().map(|output| output.script_pubkey.clone());
         self.publish(turn, coins, SendDetails { key, drains, ..SendDetails::default() }).await?;
-        tracing::info!(%txid, fee_sat, coin_count, "merged small coins");
+        tracing::info!(%txid, fee_sat, coin_count, "merged small UTXOs");
         Ok(Some(merged))
     }
 }

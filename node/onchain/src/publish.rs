@@ -151,7 +151,7 @@ impl Onchain {
         }
         let can_replace = pending.details.replaces.iter().all(|txid| self.wallet.is_unconfirmed(*txid));
         if !self.wallet.renew_promise(&pending.coins) || !can_replace {
-            return self.give_up(pending, "a claim or a block has taken one of its coins").await;
+            return self.give_up(pending, "a claim or a block has taken one of its UTXOs").await;
         }
         self.sign(pending, true).await.map(drop)
     }

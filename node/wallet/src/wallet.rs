@@ -179,23 +179,23 @@ pub enum WalletError {
     #[error("it would leave {left} in the wallet, which keeps a reserve of {reserve} for the fees of closing channels")]
     Reserve { left: Amount, reserve: Amount },
     #[error(
-        "it needs the confirmed coins that hold the reserve of {reserve} for the fees of closing channels: try again when \
-         the wallet's pending transactions are confirmed"
+        "it needs the confirmed UTXOs that hold the reserve of {reserve} for the fees of closing channels: try again \
+         when the wallet's pending transactions are confirmed"
     )]
     ReserveUnconfirmed { reserve: Amount },
     #[error(
-        "it would leave {left} in confirmed coins of the wallet, which keeps {reserve} in such coins for the fees of \
-         closing channels: send less, or choose other coins"
+        "it would leave {left} in confirmed UTXOs of the wallet, which keeps {reserve} in such UTXOs for the fees of \
+         closing channels: send less, or choose other UTXOs"
     )]
     ReserveCoins { left: Amount, reserve: Amount },
     #[error(
-        "it needs {coins} coins, and nodes relay no transaction that large: merge small coins with `holdfast wallet \
+        "it needs {coins} UTXOs, and nodes relay no transaction that large: merge small UTXOs with `holdfast wallet \
          consolidate` first, or use a smaller amount"
     )]
     TooLarge { coins: usize },
     #[error(
-        "it would spend {coins} small coins for a fee of {}sat, because a larger coin is not confirmed yet: try again after \
-         the next block, or choose the coins yourself",
+        "it would spend {coins} small UTXOs for a fee of {}sat, because a larger UTXO is not confirmed yet: try again \
+         after the next block, or choose the UTXOs yourself",
         .fee.to_sat()
     )]
     Wasteful { coins: usize, fee: Amount },
@@ -208,7 +208,7 @@ pub enum WalletError {
     Reorganised(u32),
     #[error("the settled transaction {0} is damaged: restore its row in holdfast.settled_transactions from a backup")]
     Settled(Txid),
-    #[error("coin {0} {1}")]
+    #[error("UTXO {0} {1}")]
     Coin(OutPoint, &'static str),
     #[error("transaction {0} {1}")]
     Bump(Txid, String),

@@ -30,8 +30,8 @@ pub(crate) fn psbt_for_signer(psbt: &Psbt) -> Result<Vec<u8>, Error> {
     if bytes.len() > MOST {
         let (coins, size) = (psbt.inputs.len(), bytes.len());
         let why = format!(
-            "its {coins} coins come from transactions of {size} bytes, and a signer reads at most {MOST}: spend fewer \
-             coins at once, by sending smaller amounts"
+            "its {coins} UTXOs come from transactions of {size} bytes, and a signer reads at most {MOST}: spend fewer \
+             UTXOs at once, by sending smaller amounts"
         );
         return Err(Error::misuse("psbt", why));
     }

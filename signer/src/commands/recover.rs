@@ -202,7 +202,7 @@ impl<'a> Remains<'a> {
             }
         };
         let place = place::describe(&self.config.guard, &self.config.data_dir);
-        format!("guard in {place}: {found}\nwallet: all coins come back\nchannels: {channels}")
+        format!("guard in {place}: {found}\nwallet: all UTXOs come back\nchannels: {channels}")
     }
 
     fn mend(&self, node_id: Point) -> Result<(), Failure> {

@@ -62,11 +62,11 @@ const POLL: Duration = Duration::from_secs(5);
 const POLLS: usize = 120;
 
 const NOTHING_LEFT: &str =
-    "Nothing is left to do. The wallet's coins stay where they are: `holdfast recover` finds them.";
-const MAY_BE_OPEN: &str = "The keys that peers' closes pay to have no coins now, and `holdfast recover` finds those of the \
-    wallet. This search cannot see HTLCs, or your balance in a channel that you force-closed: they need the guard's record, \
-    the block of the close, and a rescue without --keep-channels. Channels may still be open: when their peers have closed \
-    them, run this command with --keep-channels.";
+    "Nothing is left to do. The wallet's UTXOs stay where they are: `holdfast recover` finds them.";
+const MAY_BE_OPEN: &str = "The keys that peers' closes pay to have no UTXOs now, and `holdfast recover` finds those of \
+ the wallet. This search cannot see HTLCs, or your balance in a channel that you force-closed: they need the guard's \
+ record, the block of the close, and a rescue without --keep-channels. Channels may still be open: when their peers \
+ have closed them, run this command with --keep-channels.";
 
 pub fn run(args: &Args) -> Result<(), Failure> {
     let config = SignerConfig::load(&args.config)?;
@@ -127,7 +127,7 @@ fn rounds(rescue: &Rescue<'_>, args: &Args, config: &SignerConfig, chain: &mut C
     }
 }
 
-/// Sweeps what the seed alone finds. Returns whether it has no coin outside the wallet.
+/// Sweeps what the seed alone finds. Returns whether it has no UTXO outside the wallet.
 fn sweep_strays(
     args: &Args,
     config: &SignerConfig,
@@ -159,7 +159,7 @@ fn sweep_strays(
             continue;
         }
         if sweeps {
-            println!("These coins have arrived when this command no longer finds them.");
+            println!("These UTXOs have arrived when this command no longer finds them.");
         }
         if strays.reserve > Amount::ZERO {
             let sat = strays.reserve.to_sat();

@@ -59,7 +59,7 @@ pub fn run(command: &Command) -> Result<(), Failure> {
             if config.network == Network::Bitcoin && BackupStatus::read(&config.data_dir) == Some(BackupStatus::Missing)
             {
                 eprintln!(
-                    "holdfast-signer: the seed has no backup yet: run `holdfast-signer backup` before you send coins"
+                    "holdfast-signer: the seed has no backup yet: run `holdfast-signer backup` before you send bitcoin"
                 );
             }
             Ok(())
@@ -79,7 +79,7 @@ fn withdraw(args: &WithdrawArgs) -> Result<(), Failure> {
     };
     let to = keys.wallet().first_change_script();
     let Some(transaction) = on_clean_stack(|| reserve::withdrawal(keys.reserve(), &bitcoind, to, feerate))? else {
-        println!("The reserve has no free confirmed coin that is worth its fee.");
+        println!("The reserve has no free confirmed UTXO that is worth its fee.");
         return Ok(());
     };
     let (sat, rate) = (transaction.output[0].value.to_sat(), feerate.to_sat_per_vb_ceil());

@@ -27,7 +27,7 @@ impl Ratios {
         registry.register("allowance_used_ratio", "Share of the daily allowance that is used", this.allowance.clone());
         let high = "Whether today's fees exceed the daily fee limit of the wallet and sweeps";
         registry.register("fees_high", high, this.fees_high.clone());
-        let enough = "Whether the watchtower knows of enough coins for its claims during a spike";
+        let enough = "Whether the watchtower knows of enough UTXOs for its claims during a spike";
         registry.register("reserve_enough", enough, this.reserve_enough.clone());
         this
     }

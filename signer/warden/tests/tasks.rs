@@ -122,8 +122,8 @@ fn the_signer_stops_for_a_rescue_and_for_a_reset_of_the_chain() {
         77,
         "rules.destinations",
     );
-    assert!(ok(machine.carry_out(&["rescue"])).contains("have no coins now"));
-    assert!(ok(machine.carry_out(&["withdraw-reserve"])).contains("no free confirmed coin"));
+    assert!(ok(machine.carry_out(&["rescue"])).contains("have no UTXOs now"));
+    assert!(ok(machine.carry_out(&["withdraw-reserve"])).contains("no free confirmed UTXO"));
     assert_eq!(machine.running_node(), node_id);
     assert!(runs() > before);
     bitcoind.kill().and_then(|()| bitcoind.wait()).unwrap();

@@ -299,7 +299,7 @@ impl<'a> Purse<'a> {
                 Some(_) => match (&psbt.inputs[index].tap_key_sig, psbt.inputs[index].partial_sigs.first_key_value()) {
                     (Some(signature), _) => Witness::p2tr_key_spend(signature),
                     (None, Some((key, signature))) => Witness::p2wpkh(signature, &key.inner),
-                    (None, None) => return Err(internal(&"the wallet has not signed for its own coin")),
+                    (None, None) => return Err(internal(&"the wallet has not signed for its own UTXO")),
                 },
             };
         }
@@ -314,11 +314,11 @@ impl<'a> Purse<'a> {
     /// Says that there is no coin, and where to send one.
     pub fn lack(&self) -> String {
         if let Some(txid) = self.waiting.get(&self.turn) {
-            return format!("it waits for a block with {txid}, which makes a coin");
+            return format!("it waits for a block with {txid}, which makes a UTXO");
         }
         let whose = if self.rescue.scope == Scope::Deadlines { "the signers' reserve" } else { "the node's wallet" };
         let address = Address::from_script(&self.change, self.rescue.network).map(|address| address.to_string());
-        format!("{whose} has no free confirmed coin. Wait for a block, or send some to {}", address.unwrap_or_default())
+        format!("{whose} has no free confirmed UTXO. Wait for a block, or send some to {}", address.unwrap_or_default())
     }
 }
 

@@ -36,6 +36,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["a pass", "the pass", "one-time override"], "override"),
     Retired::everywhere(&["pinned public key", "the pins", "needs pins", "and pins"], "pinned keys"),
     Retired::everywhere(&["authority", "authorities"], "CA"),
+    Retired::everywhere(&["coin"], "UTXO"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[
@@ -49,6 +50,11 @@ const EXCEPTIONS: &[Exception] = &[
         within: "proto/src/pki.rs",
         text: "holdfast authority of",
         reason: "the certificates of existing nodes name their issuer so",
+    },
+    Exception {
+        within: "node/",
+        text: "the coins that may be spent have only",
+        reason: "gateways recognise this refusal by its words, also those of version 0.9",
     },
 ];
 

@@ -66,7 +66,7 @@ impl Recover {
         if survey.lost().next().is_some() || !plan.is_empty() {
             plan.push("ask the peers to close the channels that the database lacks, and sweep your balances".into());
         }
-        plan.extend(rescans.then(|| format!("search the blocks from {from_height} for the wallet's coins")));
+        plan.extend(rescans.then(|| format!("search the blocks from {from_height} for the wallet's UTXOs")));
         let planned = survey.output("planned", &plan);
         if self.dry_run || plan.is_empty() {
             return Ok(planned);
@@ -199,7 +199,7 @@ impl Survey {
         self.lists.iter().flat_map(|list| &list.channels)
     }
 
-    /// Whether the database may lack coins. A new one can have a channel already, because any peer can open one.
+    /// Whether the database may lack UTXOs. A new one can have a channel already, because any peer can open one.
     fn shows_loss(&self) -> bool {
         self.is_new || self.behind.is_some() || !self.recoveries.is_empty() || self.lost().next().is_some()
     }
@@ -247,12 +247,12 @@ impl Survey {
             (
                 !self.shows_loss(),
                 "holdfast wallet rescan HEIGHT",
-                "if this database is a restored or a new one, to find the coins that it lacks",
+                "if this database is a restored or a new one, to find the UTXOs that it lacks",
             ),
             (
                 self.shows_loss(),
                 "holdfast-signer rescue --keep-channels",
-                "last, to find the coins of channels that peers have closed and that are in no list. If your own node \
+                "last, to find the UTXOs of channels that peers have closed and that are in no list. If your own node \
                  had force-closed such a channel, only a full rescue brings it back",
             ),
         ];

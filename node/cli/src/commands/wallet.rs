@@ -257,7 +257,7 @@ pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure>
             let merged = cluster.on_leader(Call::Patient(Some(&key)), call).await?;
             let json = shown::json(&merged);
             let text = match merged.coin_count {
-                0 => "no coins are worth merging at this fee rate".to_owned(),
+                0 => "no UTXOs are worth merging at this fee rate".to_owned(),
                 _ => fields(&json, &["txid", "coin_count", "amount_sat", "fee_sat"]),
             };
             Ok(Output::ok(json, text))

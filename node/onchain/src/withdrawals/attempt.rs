@@ -163,7 +163,7 @@ impl Onchain {
         };
         let built = match build() {
             Err(refusal) if self.wallet.awaits_enough(&refusal) => {
-                let why = "it needs a coin that a claim or another transaction holds: try again after the next block";
+                let why = "it needs a UTXO that a claim or another transaction holds: try again after the next block";
                 return Err(Error::refused(CHANGE_UNCONFIRMED, why));
             }
             // The awaited coins may have become free since the refusal.
@@ -196,7 +196,7 @@ fn smaller_parts(amount_sat: u64, coins: u64, fee_sat: u64, ordered_sat: u64) ->
     let covered = (coins * ordered_sat / fee_sat).checked_sub(2).filter(|covered| *covered > 0)?;
     let part_sat = amount_sat / coins * covered;
     Some(format!(
-        "; or withdraw in parts of at most {part_sat}sat, because its {coins} coins cost {fee_sat}sat, and each \
+        "; or withdraw in parts of at most {part_sat}sat, because its {coins} UTXOs cost {fee_sat}sat, and each \
          withdrawal orders only {ordered_sat}sat for its fee"
     ))
 }

@@ -173,7 +173,7 @@ pub(super) enum Fate {
 
 impl Fate {
     pub(super) fn paying(self) -> Result<Txid, Error> {
-        let why = "another transaction has spent a coin of this withdrawal";
+        let why = "another transaction has spent a UTXO of this withdrawal";
         Err(match self {
             Self::Paying(txid) => return Ok(txid),
             Self::Beaten { confirmations } => match ANTI_REORG_DELAY.saturating_sub(confirmations) {

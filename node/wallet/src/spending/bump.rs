@@ -162,7 +162,7 @@ impl Stuck {
         for &txid in txids {
             let tx = stuck(inner, txid)?;
             let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
-            let foreign = || refuse("spends coins that are not the wallet's");
+            let foreign = || refuse("spends UTXOs that are not the wallet's");
             let fee = inner.wallet.fee(&tx).ok_or_else(foreign)?;
             all.fees += fee;
             all.lowest_rate = all.lowest_rate.min(fee / tx.weight());

@@ -19,7 +19,7 @@ const NAMESPACE: &str = "bumps";
 pub struct Reservations(HashMap<ClaimId, Claim>);
 
 #[derive(Debug, thiserror::Error)]
-#[error("the record of the coins reserved for claim `{0}` is malformed")]
+#[error("the record of the UTXOs reserved for claim `{0}` is malformed")]
 pub struct ReservationError(String);
 
 #[derive(Default, Serialize, Deserialize)]
@@ -165,7 +165,7 @@ impl Reservations {
             false => kv.write(NAMESPACE, "", &key, serde_json::to_vec(claim).expect("a claim encodes")),
         };
         if let Err(error) = recorded {
-            tracing::error!(%error, "the commit buffer refused the record of reserved coins");
+            tracing::error!(%error, "the commit buffer refused the record of reserved UTXOs");
         }
     }
 }

@@ -99,7 +99,7 @@ impl Wallet {
         if !spend.coins.is_empty() {
             return match spend.coins.contains(&coin) {
                 true => self.build_spend(spend),
-                false => Err(WalletError::Coin(coin, "must be among the chosen coins")),
+                false => Err(WalletError::Coin(coin, "must be among the chosen UTXOs")),
             };
         }
         if !matches!(spend.pays, Pays::Everything(_))

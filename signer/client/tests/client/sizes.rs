@@ -26,7 +26,7 @@ fn deposits_from_batched_payouts_are_spent_together() {
         assert!(signed.inputs.iter().all(|input| input.partial_sigs.len() == 1));
     }
     let error = keys.sign_wallet_psbt(&sweep(400, 99_000, 0)).unwrap_err();
-    assert!(matches!(&error, Error::Misuse { why, .. } if why.contains("fewer coins")), "{error}");
+    assert!(matches!(&error, Error::Misuse { why, .. } if why.contains("fewer UTXOs")), "{error}");
 }
 
 /// Spends deposits whose transactions have about this many bytes, and a witness of this size.

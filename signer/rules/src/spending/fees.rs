@@ -116,7 +116,7 @@ fn charge_to(
     // The first backquotes of a refusal stay those of its pass.
     let remedy = match (payer, urgency) {
         (Payer::Wallet { .. }, Urgency::CanWait) => {
-            " (wait until midnight UTC, or merge small coins with 'holdfast wallet consolidate --max-fee AMOUNT')"
+            " (wait until midnight UTC, or merge small UTXOs with 'holdfast wallet consolidate --max-fee AMOUNT')"
         }
         _ => "",
     };

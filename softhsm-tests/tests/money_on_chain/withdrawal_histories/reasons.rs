@@ -57,7 +57,7 @@ fn is_true_of_open(facts: &Facts, sat: u64, rate: u64, why: &str) -> bool {
     let (confirmed, change): (Vec<_>, Vec<_>) = spare_coins(facts).partition(|(coin, _)| facts.is_confirmed(coin.txid));
     let values = || confirmed.iter().map(|(_, sat)| *sat).collect();
     let needed_sat = sat + rate * (BASE_VB + 2 * OUTPUT_VB);
-    if why.contains("small coins for a fee") {
+    if why.contains("small UTXOs for a fee") {
         let inputs = inputs_for(values(), needed_sat, rate);
         return !change.is_empty() && inputs.is_none_or(|inputs| is_wasteful(inputs, rate, sat));
     }

@@ -26,7 +26,7 @@ pub async fn tell(deployment: &Deployment, seconds: u64) -> Result<()> {
     let (alice, bob) = (deployment.counterparty("alice"), deployment.counterparty("bob"));
     introduce(deployment).await?;
 
-    say("every node and our watchtower get coins, and we open channels");
+    say("every node and our watchtower get bitcoin, and we open channels");
     deployment.fill_reserve(Amount::from_sat(RESERVE_SAT)).await?;
     deployment.fund_all(2, Amount::from_sat(3_000_000)).await?;
     for counterparty in [alice, bob] {

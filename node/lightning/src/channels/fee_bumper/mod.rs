@@ -304,7 +304,8 @@ impl FeeBumper {
             tracing::warn!(
                 %channel, claim = hex::encode(id.0), deadline = request.claim.deadline,
                 wanted_sat_per_vb = request.rate / 250, bid_sat_per_vb = bids / 250,
-                "a claim cannot pay the fee that it needs: send confirmed coins to the wallet, and look for refusals by the signers"
+                "a claim cannot pay the fee that it needs: send bitcoin to the wallet, and look for refusals by the \
+                 signers"
             );
         }
         Served { signed, is_underfunded, deadline: request.claim.deadline }
@@ -329,11 +330,11 @@ impl FeeBumper {
         let built = self.wallet.build_recall(coins, Amount::from_sat(*fee_sat)).map_err(|error| error.to_string());
         match built.and_then(|psbt| self.signing_wallet.sign(psbt).map_err(|error| error.to_string())) {
             Ok(tx) => {
-                tracing::info!(txid = %tx.compute_txid(), fee_sat, ?coins, "recalling coins for a more urgent claim");
+                tracing::info!(txid = %tx.compute_txid(), fee_sat, ?coins, "recalling UTXOs for a more urgent claim");
                 self.wallet.recalled(&tx);
                 self.broadcaster.broadcast_transactions(&[&tx]);
             }
-            Err(error) => tracing::warn!(%error, ?coins, "cannot recall coins for a more urgent claim"),
+            Err(error) => tracing::warn!(%error, ?coins, "cannot recall UTXOs for a more urgent claim"),
         }
     }
 
@@ -347,11 +348,11 @@ impl FeeBumper {
         });
         match signed {
             Ok(tx) => {
-                tracing::info!(txid = %tx.compute_txid(), fee_sat, %coin, pieces, "splitting a coin for claims");
+                tracing::info!(txid = %tx.compute_txid(), fee_sat, %coin, pieces, "splitting a UTXO for claims");
                 self.wallet.saw_unconfirmed(&tx);
                 self.broadcaster.broadcast_transactions(&[&tx]);
             }
-            Err(error) => tracing::warn!(%error, %coin, "cannot split a coin for claims"),
+            Err(error) => tracing::warn!(%error, %coin, "cannot split a UTXO for claims"),
         }
     }
 

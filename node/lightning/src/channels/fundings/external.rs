@@ -47,7 +47,7 @@ impl Channels {
             .flat_map(|input| &input.witness_utxo)
             .any(|coin| self.wallet.is_mine(&coin.script_pubkey))
         {
-            return Err(wrong("spends a coin of the node's own wallet: open the channels without a PSBT".into()));
+            return Err(wrong("spends a UTXO of the node's own wallet: open the channels without a PSBT".into()));
         }
         let tx = proposal.transaction();
         self.calls.must_sign()?;
