@@ -37,6 +37,7 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["pinned public key", "the pins", "needs pins", "and pins"], "pinned keys"),
     Retired::everywhere(&["authority", "authorities"], "CA"),
     Retired::everywhere(&["coin"], "UTXO"),
+    Retired { words: &["description"], write: "machines.toml", within: &["node/cli/src/commands/init"] },
 ];
 
 const EXCEPTIONS: &[Exception] = &[
