@@ -11,7 +11,7 @@
 # A hijacked replica can export any name and any value, but Prometheus sets the label `job`. So each rule about the signers
 # selects their job, and no alert about a hijacked replica depends on a replica's metrics.
 #
-# A scraper without a token sees no amounts, so the rules read ratios and flags. Programs of version 0.8 lack those. Where
+# A scraper without a health token sees no amounts, so the rules read ratios and flags. Programs of version 0.8 lack those. Where
 # a rule reads amounts after an `or`, that part keeps it working until they are upgraded.
 groups:
   - name: holdfast-leadership
@@ -206,7 +206,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: One call to the signer in a hundred takes longer than {{ $value | humanizeDuration }}
-          description: Every payment waits for several calls. Check the token, and the disks of the guard and its standby.
+          description: Every payment waits for several calls. Check the PKCS#11 token, and the disks of the guard and its standby.
       - alert: HoldfastCertificateExpires
         expr: >-
           holdfast_certificate_remaining_seconds < 14 * 86400
@@ -278,7 +278,7 @@ groups:
           runbook: docs/how-to/alerts.md#calls-to-the-gateways-fail
       - alert: HoldfastGatewayCallsFail
         # These codes are never the client's fault. LND's API also answers Unknown, but for ordinary things such as a missing
-        # route. Callers without a token do not count. The second part finds a rare call, such as a withdrawal, that fails
+        # route. Callers without a macaroon do not count. The second part finds a rare call, such as a withdrawal, that fails
         # every time while frequent ones work.
         expr: >-
           sum by (instance) (rate(holdfast_gateway_calls_total{job="holdfast-gateway",code=~"Unavailable|Internal|DeadlineExceeded|DataLoss"}[5m]))

@@ -32,7 +32,7 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Test the configured token or AWS key with throwaway keys, before `init`
+    /// Test the configured PKCS#11 token or AWS key with throwaway keys, before `init`
     Qualify(qualify::Args),
     /// Create the node's keys, once, and print the node id
     #[command(after_help = "\
@@ -45,8 +45,8 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
         /// The signer's configuration
         #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
         config: PathBuf,
-        /// Create the node key in the token, which it can then never leave, or derive it from the seed [default: token
-        /// with backend pkcs11, else sealed]
+        /// Create the node key in the PKCS#11 token, which it can then never leave, or derive it from the seed
+        /// [default: token with backend pkcs11, else sealed]
         #[arg(long, value_name = "PLACE")]
         identity: Option<IdentityPlace>,
         #[command(flatten)]
@@ -64,7 +64,7 @@ Creates the keys in the configured backend, and an empty guard. Never replaces e
     VerifyShare(verify_share::Args),
     /// Restore the keys from backup shares
     Restore(restore::Args),
-    /// Make this signer work again after its disk, its token or its guard was lost
+    /// Make this signer work again after its disk, its PKCS#11 token or its guard was lost
     Recover(recover::Args),
     /// Check that the keys belong to this node, and that the guard is intact
     Check(check::Args),

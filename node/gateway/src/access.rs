@@ -80,7 +80,7 @@ impl Access {
         };
         let macaroon = headers.get("macaroon").or(headers.get("grpc-metadata-macaroon")).map(|value| value.as_bytes());
         let text = macaroon.or_else(bearer).ok_or_else(|| Status::unauthenticated("expected 1 macaroon, got 0"))?;
-        let invalid = |why: &str| Status::unauthenticated(format!("verification failed: the token {why}"));
+        let invalid = |why: &str| Status::unauthenticated(format!("verification failed: the macaroon {why}"));
         let token = self.key.verify(text).map_err(invalid)?;
         if token.has_expired() {
             return Err(invalid("has expired"));
@@ -175,11 +175,11 @@ impl Access {
         let (bucket, open) = used.entry(id.to_owned()).or_insert_with(unused);
         if !bucket.take(rate, now) {
             return Err(Status::resource_exhausted(format!(
-                "a token may make {calls_per_second} calls a second: slow down"
+                "a macaroon may make {calls_per_second} calls a second: slow down"
             )));
         }
         let full =
-            |_| Status::resource_exhausted(format!("a token may have {open_calls} calls open: close some streams"));
+            |_| Status::resource_exhausted(format!("a macaroon may have {open_calls} calls open: close some streams"));
         open.clone().try_acquire_owned().map_err(full)
     }
 }

@@ -201,7 +201,7 @@ impl Admitted {
             let result = tokio::select! {
                 result = (method.handler)(call, request, Answers(sender.clone(), queue, replies)) => result,
                 () = gateway.access.ended(&token), if method.is_subscription() => {
-                    Err(Status::unauthenticated("verification failed: the token has expired or was revoked"))
+                    Err(Status::unauthenticated("verification failed: the macaroon has expired or was revoked"))
                 }
                 () = gateway.stopping.cancelled(), if method.is_subscription() => {
                     Err(Status::unavailable("this gateway is shutting down: subscribe again"))

@@ -49,7 +49,7 @@ impl Pace {
         // Most of LND's subscriptions cannot be resumed, so one that ended would lose events.
         let patience = if is_lookup || is_subscription { Duration::MAX } else { PATIENCE };
         let Some(line) = share.of(token).0 else { return call.await };
-        let busy = |_| Status::resource_exhausted("read tokens keep the node busy: make fewer calls at a time");
+        let busy = |_| Status::resource_exhausted("read macaroons keep the node busy: make fewer calls at a time");
         let turn = timeout(patience, line.turn()).await.map_err(busy)?;
         tokio::spawn(turn.run(call)).await.map_err(|error| Status::internal(error.to_string()))?
     }

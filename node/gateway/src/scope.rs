@@ -195,8 +195,8 @@ impl Scoped<'_> {
         // Only a payment that the node has learned from the signers lacks these.
         let is_lost = found.create_time.is_none() || found.preimage.is_empty() && found.invoice.is_empty();
         if is_lost && found.status() == v1::PaymentStatus::Succeeded {
-            let why = "the database has lost whose payment this is: look it up by its key, or with a token without a \
-                 scope. An operator can give a deposit back to its scope with `holdfast database assign`";
+            let why = "the database has lost whose payment this is: look it up by its key, or with a macaroon without \
+             a scope. An operator can give a deposit back to its scope with `holdfast database assign`";
             return Err(Status::unavailable(why));
         }
         if found.direction() != PaymentDirection::Outbound {
@@ -280,13 +280,13 @@ fn subject(method: &str, request: Bytes) -> Result<Thing, Status> {
         "SetLabel" => on_chain(&decode::<v1::SetLabelRequest>(request)?.reference),
         "BumpTransaction" => match decode::<v1::BumpTransactionRequest>(request)? {
             bump if bump.chain => {
-                return Err(Status::permission_denied("chain concerns all clients: use a token without a scope"));
+                return Err(Status::permission_denied("chain concerns all clients: use a macaroon without a scope"));
             }
             bump => on_chain(&bump.txid),
         },
         _ => {
             return Err(Status::permission_denied(format!(
-                "{method} concerns all clients: use a token without a scope"
+                "{method} concerns all clients: use a macaroon without a scope"
             )));
         }
     })

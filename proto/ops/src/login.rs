@@ -41,12 +41,14 @@ impl Login {
         let file = path.display();
         match file::password(&path) {
             Ok(token) if token.len() >= MIN_TOKEN_BYTES => return Self::Token(token),
-            Ok(_) => tracing::warn!(%file, "ignoring the token: it must have {MIN_TOKEN_BYTES} or more characters"),
+            Ok(_) => {
+                tracing::warn!(%file, "ignoring the health token: it must have {MIN_TOKEN_BYTES} or more characters")
+            }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                tracing::info!(%file, "the health listener shows no amounts until this file holds a token");
+                tracing::info!(%file, "the health listener shows no amounts until this file holds a health token");
             }
             Err(error) => {
-                tracing::warn!(%file, %error, "cannot read the token, so the health listener shows no amounts")
+                tracing::warn!(%file, %error, "cannot read the health token, so the health listener shows no amounts")
             }
         }
         Self::Impossible(name)
@@ -66,11 +68,12 @@ impl Login {
     /// Returns the answer to a request for a page that it may not see.
     pub fn refusal(&self) -> Response {
         if let Self::Impossible(name) = self {
-            let why = format!("this page needs a login: put a random token into {name} beside tls.key, and restart\n");
+            let why =
+                format!("this page needs a login: put a random health token into {name} beside tls.key, and restart\n");
             return (StatusCode::FORBIDDEN, why).into_response();
         }
         let challenge = [(header::WWW_AUTHENTICATE, "Basic realm=\"Holdfast\"")];
-        (StatusCode::UNAUTHORIZED, challenge, "log in with any user name, and the token as the password\n")
+        (StatusCode::UNAUTHORIZED, challenge, "log in with any user name, and the health token as the password\n")
             .into_response()
     }
 

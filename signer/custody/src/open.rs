@@ -150,8 +150,8 @@ pub fn restore(
     }
     if SeedIdentity::new(seed)?.public_key() != *node_id {
         return Err(CustodyError::Wrong(format!(
-            "the key of node {node_id} was made in a token, and the configured backend does not have it: configure that \
-             token or a clone. If none is left, --as-another-node recovers the money"
+            "the key of node {node_id} was made in a PKCS#11 token, and the configured backend does not have it: \
+             configure that token or a clone. If none is left, --as-another-node recovers the money"
         )));
     }
     PinnedVersion::remove_if_unusable(data_dir, network, node_id)?;

@@ -45,7 +45,7 @@ pub struct Args {
     /// The id that the node had. Needed if this machine has not recorded it
     #[arg(long, value_name = "ID")]
     expect_node_id: Option<PublicKey>,
-    /// Give up the node id, because the token that made the node key is lost, with all its clones
+    /// Give up the node id, because the PKCS#11 token that made the node key is lost, with all its clones
     #[arg(long, requires = "shares")]
     as_another_node: bool,
     /// Do not ask for confirmation

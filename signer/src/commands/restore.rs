@@ -27,8 +27,8 @@ pub struct Args {
     /// The node id that you expect. Without it, the command prints the node id and changes nothing
     #[arg(long, value_name = "ID")]
     expect_node_id: Option<PublicKey>,
-    /// Create a new node from the seed, to recover the on-chain funds of a node whose key was made in a token that is
-    /// lost
+    /// Create a new node from the seed, to recover the on-chain funds of a node whose key was made in a PKCS#11 token
+    /// that is lost
     #[arg(long)]
     as_another_node: bool,
     /// Shares of one backup, at least as many as it needs

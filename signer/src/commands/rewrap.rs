@@ -26,7 +26,8 @@ Example, from a passphrase to AWS KMS:
   holdfast-signer rewrap --in-place --from file.toml --to kms.toml
 
 Both files are complete configurations, as for `run`.
-A node key that was made in a token cannot leave it, so such a node cannot move (docs/how-to/custody/keys.md).")]
+A node key that was made in a PKCS#11 token cannot leave it, so such a node cannot move \
+(docs/how-to/custody/keys.md).")]
 pub struct Args {
     /// The current configuration
     #[arg(long, value_name = "FILE")]
@@ -52,8 +53,8 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     }
     let stays = || {
         let why = format!(
-            "the key of node {node_id} was made in a token and cannot leave it, so the seed cannot move either. To \
-             clone or back up the token, see docs/how-to/custody/pkcs11.md"
+            "the key of node {node_id} was made in a PKCS#11 token and cannot leave it, so the seed cannot move \
+             either. To clone or back up the token, see docs/how-to/custody/pkcs11.md"
         );
         Failure::new(Exit::NoPermission, why)
     };

@@ -161,7 +161,7 @@ fn the_backup_of_a_token_s_node_names_what_it_lacks() {
     let shares: Vec<_> = stdout(&output).lines().map(String::from).collect();
     let shares: Vec<_> = shares.iter().map(String::as_str).collect();
     site.ok(&[&["verify-share", "--expect-node-id", &id][..], &shares].concat());
-    site.fails(&restore("file.toml", &id, &shares), 65, "was made in a token");
+    site.fails(&restore("file.toml", &id, &shares), 65, "token and is not in this backup");
     assert!(!site.path("file").exists());
 
     // Without the token, the seed can only be restored as another node.

@@ -72,7 +72,7 @@ fn an_identity_that_was_made_in_a_token_stays_there() {
     let site = Site::with_tokens(&["one"]);
     site.token("token", "one");
     let id = site.init("token");
-    site.fails(&rewrap("token.toml", "file.toml"), 77, "was made in a token and cannot leave it");
+    site.fails(&rewrap("token.toml", "file.toml"), 77, "was made in a PKCS#11 token and cannot leave it");
     assert!(!site.path("file").exists());
     site.is_node("token", &id);
 }

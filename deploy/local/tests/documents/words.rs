@@ -38,6 +38,19 @@ const RETIRED: &[Retired] = &[
     Retired::everywhere(&["authority", "authorities"], "CA"),
     Retired::everywhere(&["coin"], "UTXO"),
     Retired { words: &["description"], write: "machines.toml", within: &["node/cli/src/commands/init"] },
+    Retired {
+        words: &["token"],
+        write: "macaroon",
+        within: &[
+            "node/gateway/",
+            "node/requests/",
+            "node/payments/",
+            "proto/proto/",
+            "docs/how-to/gateway.md",
+            "docs/reference/api.md",
+            "docs/reference/lnd-api.md",
+        ],
+    },
 ];
 
 const EXCEPTIONS: &[Exception] = &[
@@ -56,6 +69,11 @@ const EXCEPTIONS: &[Exception] = &[
         within: "node/",
         text: "the coins that may be spent have only",
         reason: "gateways recognise this refusal by its words, also those of version 0.9",
+    },
+    Exception {
+        within: "node/gateway/src/commands/token.rs",
+        text: "holdfast-gateway token revoke",
+        reason: "it is a command to copy",
     },
 ];
 

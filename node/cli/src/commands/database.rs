@@ -106,7 +106,7 @@ impl Command {
         let mut text = match accepted.was_behind {
             true => {
                 "the node takes requests again; `holdfast channel list` shows which channels close\n\
-                 if your tokens have scopes, give them back their deposits with `holdfast database assign`\n\
+                 if your macaroons have scopes, give them back their deposits with `holdfast database assign`\n\
                  give the same command each offer that is newer than the backup, or nobody can pay it\n\
                  once your programs have repeated their open requests, run `holdfast database decide --rest --failed`"
             }

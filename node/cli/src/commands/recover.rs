@@ -101,7 +101,8 @@ impl Recover {
 
 /// Fails with the step that brings back a leader who can sign.
 async fn working_leader(cluster: &Cluster) -> Result<v1::GetInfoResponse, Failure> {
-    const SIGNER: &str = "if a signer has lost its disk, token or guard, run `holdfast-signer recover` on its machine";
+    const SIGNER: &str =
+        "if a signer has lost its disk, PKCS#11 token or guard, run `holdfast-signer recover` on its machine";
     const DATABASE: &str = "if the database is lost, give the replicas its newest copy, or else a new, empty one";
     let info = cluster.on_leader(Call::Quick(None), async |mut c| c.get_info(v1::GetInfoRequest {}).await).await;
     let mut findings = Vec::new();

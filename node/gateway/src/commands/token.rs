@@ -107,7 +107,7 @@ impl Command {
                 let folder = token::revoked::folder(&config.api.token_key);
                 if let Err(error) = token::revoked::add(&folder, &id) {
                     eprintln!(
-                        "cannot keep a copy in {}: {error}: revoke the token again if you restore the database",
+                        "cannot keep a copy in {}: {error}: revoke the macaroon again if you restore the database",
                         folder.display()
                     );
                 }
@@ -156,7 +156,7 @@ impl New {
         let text = TokenKey::load(&api.token_key).and_then(|key| key.issue(&token)).map_err(wrong_config)?;
         let printed = self.for_client(&api, &text)?;
         // If this cannot be written, there is nowhere left to report it.
-        let _ = writeln!(io::stderr(), "to revoke this token, run: holdfast-gateway token revoke {}", token.id);
+        let _ = writeln!(io::stderr(), "to revoke this macaroon, run: holdfast-gateway token revoke {}", token.id);
         Ok(printed)
     }
 

@@ -125,7 +125,7 @@ impl Place {
             let share = (*most - most.div_ceil(RESERVED_PART)).max(1);
             let count = busy.entry(entry.holder.clone()).or_default();
             if *count >= share {
-                let why = format!("a token may have calls open on {share} connections: close some streams");
+                let why = format!("a macaroon may have calls open on {share} connections: close some streams");
                 return Err(Status::resource_exhausted(why));
             }
             *count += 1;

@@ -35,7 +35,7 @@ impl<'a> Macaroon<'a> {
         let (macaroon, signature) = Self::read(&mut bytes).filter(|_| bytes.is_empty()).ok_or("is not a macaroon")?;
         match verify_slices_are_equal(macaroon.signature(root_key).as_ref(), signature) {
             Ok(()) => Ok(macaroon),
-            Err(_) => Err("was changed, or made with another token key"),
+            Err(_) => Err("was changed, or made with another api.token_key"),
         }
     }
 

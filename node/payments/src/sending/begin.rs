@@ -273,7 +273,9 @@ impl Sending {
             (Some(name), _) if scope != owner => {
                 format!("was tried outside the scope {name}: ask the payee for a new one")
             }
-            (None, Some(name)) => format!("was tried in the scope {name}: use a token of that scope, or a new invoice"),
+            (None, Some(name)) => {
+                format!("was tried in the scope {name}: use a macaroon of that scope, or a new invoice")
+            }
             _ => return Ok(()),
         };
         Err(Error::misuse("invoice", why))

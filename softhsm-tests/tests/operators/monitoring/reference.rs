@@ -22,7 +22,8 @@ Each program serves `/metrics` on its health listener, under the host names in `
 Most metrics with labels appear only when they first have a value. Only the leader has figures about channels and money. They freeze
 while it waits for the signer, and `holdfast_snapshot_age_seconds` grows.
 
-Metrics with `sat` or `msat` in their name [need a token](../how-to/monitor.md#log-in-from-another-machine), unless the listener is on loopback. So do
+Metrics with `sat` or `msat` in their name [need a health token](../how-to/monitor.md#log-in-from-another-machine), \
+unless the listener is on loopback. So do
 `holdfast_htlcs` and `holdfast_forwards_total`. The ledger's two differences and the fee rate of claims do not. All other metrics are open, among them
 the numbers of channels and of finished payments, and the share of each limit that is in use. Alerts read those.
 

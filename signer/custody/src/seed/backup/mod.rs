@@ -116,9 +116,9 @@ pub enum JoinError {
     #[error("the shares do not decrypt the backup")]
     DoesNotOpen,
     #[error(
-        "the key of node {0} was made in a token and is not in this backup, so the seed alone would make another node. \
-         With the token or a clone, use `holdfast-signer recover`. If no token is left, --as-another-node \
-         recovers the money that the seed controls (see docs/how-to/recover.md)"
+        "the key of node {0} was made in a PKCS#11 token and is not in this backup, so the seed alone would make \
+         another node. With the token or a clone, use `holdfast-signer recover`. If no token is left, \
+         --as-another-node recovers the money that the seed controls (see docs/how-to/recover.md)"
     )]
     IdentityInToken(PublicKey),
     #[error("the backup has the seed of node {found}, not of {recorded}")]
