@@ -35,7 +35,7 @@ const APPROVERS: Check = Check {
     name: "approvers-unset",
     severity: Note,
     risk: "with a hijacked replica, a key that should only read can order any amount",
-    remedy: "set operators and approvers at every signer: docs/how-to/limits.md#who-may-sign-orders",
+    remedy: "set `operators` and `approvers` at every signer: docs/how-to/limits.md#who-may-sign-orders",
 };
 const OPERATOR: Check = Check {
     name: "operator-uncapped",
