@@ -51,6 +51,7 @@ const RETIRED: &[Retired] = &[
             "docs/reference/lnd-api.md",
         ],
     },
+    Retired::everywhere(&["channel's monitor"], "channel monitor"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[

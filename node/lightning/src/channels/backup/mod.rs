@@ -216,7 +216,7 @@ impl ChannelBackups {
                 Some(keys_id)
             }
             (read, _) => {
-                tracing::error!(channel = %channel_id, error = ?read.err(), "cannot read the keys id from a channel's monitor");
+                tracing::error!(channel = %channel_id, error = ?read.err(), "cannot read a channel monitor's keys id");
                 None
             }
         }
