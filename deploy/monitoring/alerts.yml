@@ -556,7 +556,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: The wallet may not be able to pay for closing all channels
-          description: Its UTXOs are below the reserve, or too few for today's fees. Send bitcoin to `holdfast address`.
+          description: Its UTXOs are below the wallet reserve, or too few for today's fees. Send bitcoin to `holdfast address`.
       - alert: HoldfastDatabaseBehind
         expr: holdfast_database_behind == 1
         labels: {severity: page}
@@ -652,9 +652,9 @@ groups:
         for: 1h
         labels: {severity: ticket}
         annotations:
-          summary: The watchtower's reserve would not last through a fee spike
+          summary: The watchtower reserve would not last through a fee spike
           description: The watchtower could not pay for all claims of the payments in flight.
-          runbook: docs/how-to/watchtower.md#the-reserve
+          runbook: docs/how-to/watchtower.md#the-watchtower-reserve
 
   - name: holdfast-process
     rules:

@@ -19,7 +19,7 @@ impl Onchain {
         loop {
             self.channels.division_wanted.notified().await;
             if let Err(error) = self.divide().await {
-                tracing::warn!(%error, "cannot put the reserve into a UTXO of its own");
+                tracing::warn!(%error, "cannot put the wallet reserve into a UTXO of its own");
             }
         }
     }
@@ -38,7 +38,7 @@ impl Onchain {
         let coins = ReservedCoins::new(&self.wallet, psbt);
         self.mempool().must_accept(&coins.psbt).await?;
         let tx = self.publish(turn, coins, SendDetails::default()).await?;
-        tracing::info!(txid = %tx.compute_txid(), "put the reserve into a UTXO of its own");
+        tracing::info!(txid = %tx.compute_txid(), "put the wallet reserve into a UTXO of its own");
         Ok(())
     }
 }

@@ -87,7 +87,7 @@ impl What {
             Self::ResetChain(reset) => {
                 format!("forget the known blocks, and trust bitcoind's{}", from(&reset.from_block))
             }
-            Self::WithdrawReserve(_) => "move the watchtower's reserve to the node's wallet".into(),
+            Self::WithdrawReserve(_) => "move the watchtower reserve to the node's wallet".into(),
         }
     }
 }

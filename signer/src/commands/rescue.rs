@@ -163,7 +163,9 @@ fn sweep_strays(
         }
         if strays.reserve > Amount::ZERO {
             let sat = strays.reserve.to_sat();
-            println!("The reserve holds {sat}sat: `holdfast-signer reserve withdraw` moves them to the wallet.");
+            println!(
+                "The watchtower reserve holds {sat}sat: `holdfast-signer reserve withdraw` moves them to the wallet."
+            );
         }
         return Ok(strays.coins.is_empty() && strays.reserve == Amount::ZERO);
     }

@@ -21,13 +21,13 @@ use super::{
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Print the reserve's address. It is the same at all signers of the node
+    /// Print the address of the watchtower reserve. It is the same at all signers of the node
     Address {
         /// The signer's configuration
         #[arg(long, value_name = "FILE", default_value = "/etc/holdfast/signer.toml")]
         config: PathBuf,
     },
-    /// Move the reserve's confirmed UTXOs to the node's wallet
+    /// Move the confirmed UTXOs of the watchtower reserve to the node's wallet
     Withdraw(WithdrawArgs),
 }
 
@@ -79,7 +79,7 @@ fn withdraw(args: &WithdrawArgs) -> Result<(), Failure> {
     };
     let to = keys.wallet().first_change_script();
     let Some(transaction) = on_clean_stack(|| reserve::withdrawal(keys.reserve(), &bitcoind, to, feerate))? else {
-        println!("The reserve has no free confirmed UTXO that is worth its fee.");
+        println!("The watchtower reserve has no free confirmed UTXO that is worth its fee.");
         return Ok(());
     };
     let (sat, rate) = (transaction.output[0].value.to_sat(), feerate.to_sat_per_vb_ceil());

@@ -27,7 +27,7 @@ pub async fn follow_precautions(core: Arc<SignerCore>) {
         match task::spawn_blocking(move || core.note_precautions()).await {
             Ok(Ok(true)) | Err(_) => return,
             Ok(Err(error)) if outage.failed() => {
-                tracing::warn!(%error, "cannot note yet that the seed has a backup, or that the reserve is funded");
+                tracing::warn!(%error, "cannot note the seed's backup or the watchtower reserve yet");
             }
             Ok(_) => {}
         }

@@ -220,7 +220,7 @@ impl Watchtower {
                 }
                 // bitcoind runs one search at a time, and other signers may use it too.
                 Err(error) => {
-                    warn!(%error, "cannot search for the reserve's UTXOs now");
+                    warn!(%error, "cannot search for the UTXOs of the watchtower reserve now");
                     self.search_fails.get_or_insert_with(Instant::now);
                 }
             }
@@ -255,7 +255,9 @@ impl Watchtower {
                 .away(format!("does not allow {}: add that to its rpcwhitelist", names.join(","))));
         }
         if !self.chain.reserve.is_complete() && self.search_fails.is_some_and(|it| it.elapsed() > SEARCH_PATIENCE) {
-            return Err(self.bitcoind.away("fails each scantxoutset, so the reserve's UTXOs are unknown".to_owned()));
+            return Err(self
+                .bitcoind
+                .away("fails each scantxoutset, so the UTXOs of the watchtower reserve are unknown".to_owned()));
         }
         Ok(true)
     }

@@ -316,7 +316,7 @@ impl<'a> Purse<'a> {
         if let Some(txid) = self.waiting.get(&self.turn) {
             return format!("it waits for a block with {txid}, which makes a UTXO");
         }
-        let whose = if self.rescue.scope == Scope::Deadlines { "the signers' reserve" } else { "the node's wallet" };
+        let whose = if self.rescue.scope == Scope::Deadlines { "the watchtower reserve" } else { "the node's wallet" };
         let address = Address::from_script(&self.change, self.rescue.network).map(|address| address.to_string());
         format!("{whose} has no free confirmed UTXO. Wait for a block, or send some to {}", address.unwrap_or_default())
     }

@@ -52,6 +52,8 @@ const RETIRED: &[Retired] = &[
         ],
     },
     Retired::everywhere(&["channel's monitor"], "channel monitor"),
+    Retired::everywhere(&["wallet's reserve"], "wallet reserve"),
+    Retired::everywhere(&["watchtower's reserve", "signers' reserve"], "watchtower reserve"),
 ];
 
 const EXCEPTIONS: &[Exception] = &[

@@ -73,7 +73,7 @@ pub enum Command {
         #[command(flatten)]
         how: How,
     },
-    /// Send everything except the reserve to an address; with --utxo, everything in those outputs
+    /// Send everything except the wallet reserve to an address; with --utxo, everything in those outputs
     SendAll {
         /// Address, bitcoin: URI or BIP 353 name to pay
         address: String,

@@ -146,10 +146,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         return all;
     };
     if balance.reserve_missing_sat > 0 {
-        all.push(
-            RESERVE
-                .found("wallet", format!("its confirmed UTXOs lack {}sat of the reserve", balance.reserve_missing_sat)),
-        );
+        all.push(RESERVE.found(
+            "wallet",
+            format!("its confirmed UTXOs lack {}sat of the wallet reserve", balance.reserve_missing_sat),
+        ));
     }
     if let Some(newest) = balance.dropped_send_txids.last() {
         let count = balance.dropped_send_txids.len();
@@ -248,7 +248,8 @@ const FAILING: Check = Check {
 const RATE_HELD: Check = Check {
     name: "channels-rate-held",
     severity: Note,
-    risk: "the commitments of all channels that you opened keep their old rate, so a force-close needs more of the reserve",
+    risk: "the commitments of all channels that you opened keep their old rate, so a force-close needs more of the \
+     wallet reserve",
     remedy: "settle hold invoices, or wait until the HTLCs end: docs/reference/fees.md#the-peers-limit",
 };
 const DRAINED: Check = Check {
@@ -332,7 +333,7 @@ const CLAIMS: Check = Check {
 const UNCHECKED: Check = Check {
     name: "reserve-unchecked",
     severity: Note,
-    risk: "the reserve may be too small",
+    risk: "the wallet reserve may be too small",
     remedy: "fix the outages, and ask again",
 };
 

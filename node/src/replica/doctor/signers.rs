@@ -98,7 +98,7 @@ fn of_new_node(info: &Info) -> Vec<Finding> {
         all.push(check.found("signers", "nobody has backed up the seed"));
     }
     if info.reserve_lacks_funds && is_mainnet(info) {
-        let why = format!("the node gets no channel until the watchtower's reserve has held {FIRST_RESERVE_SAT}sat");
+        let why = format!("the node gets no channel until the watchtower reserve has held {FIRST_RESERVE_SAT}sat");
         all.push(RESERVE.found("signers", why));
     }
     all
@@ -190,13 +190,13 @@ const RESERVE: Check = Check {
     name: "watchtower-reserve",
     severity: Risk,
     risk: "it cannot pay for closing a channel, so payments in flight can be lost",
-    remedy: "fund its reserve: docs/how-to/watchtower.md",
+    remedy: "fund the watchtower reserve: docs/how-to/watchtower.md",
 };
 const STUCK: Check = Check {
     name: "watchtower-stuck",
     severity: Outage,
     risk: "they may miss their deadlines",
-    remedy: "the signer's log says why; usually its reserve needs funds now: docs/how-to/watchtower.md",
+    remedy: "the signer's log says why; usually the watchtower reserve needs funds now: docs/how-to/watchtower.md",
 };
 
 #[cfg(test)]

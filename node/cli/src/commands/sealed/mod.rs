@@ -46,7 +46,7 @@ docs/how-to/sealed-signer.md leads from the image to a running signer.")]
         /// The signer's name. Keep it when you renew
         name: String,
     },
-    /// Print the signer's journal, the pinned keys, the reserve's address or the log
+    /// Print the signer's journal, the pinned keys, the watchtower reserve's address or the log
     Show {
         #[command(flatten)]
         target: Target,
@@ -87,7 +87,7 @@ pub enum Shown {
     JournalCheck,
     /// The node id and the wallet's descriptors
     Pins,
-    /// The address for the watchtower's reserve
+    /// The address for the watchtower reserve
     ReserveAddress,
     /// The signer's last log lines
     Log,

@@ -79,7 +79,7 @@ pub enum Request {
         #[arg(long, value_name = "HEIGHT")]
         from_block: Option<u32>,
     },
-    /// Move the watchtower's reserve to the node's wallet
+    /// Move the watchtower reserve to the node's wallet
     WithdrawReserve(Draft),
 }
 
