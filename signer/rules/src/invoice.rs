@@ -31,7 +31,10 @@ pub fn check_invoice(
     let expiry = expiry_secs(invoice);
     let limit = limits.invoice_max_expiry_secs;
     match expiry > limit {
-        true => Rule::Invoice.refuse(format!("it expires after {expiry} s, the limit is {limit} s")),
+        true => Rule::Invoice.refuse(format!(
+            "it expires after {expiry} s, the limit is {limit} s: shorten that, or raise \
+             rules.invoice_max_expiry_secs"
+        )),
         false => Ok(()),
     }
 }

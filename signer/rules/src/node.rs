@@ -73,7 +73,8 @@ impl NodeState {
     /// `paused`.
     pub fn check_pause(&self) -> Result<(), Refusal> {
         match &self.pause {
-            Some(pause) => Rule::Paused.refuse(format!("{} has paused signing", pause.by)),
+            Some(pause) => Rule::Paused
+                .refuse(format!("{} has paused signing: end the pause with `holdfast signer resume`", pause.by)),
             None => Ok(()),
         }
     }

@@ -211,7 +211,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
 /// Records an invoice with its amount. Otherwise, a replica could pay a smaller one with the same hash.
 pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) -> Result<(), Refusal> {
     if (1..msat).contains(&noted_msat(books, &Tally::received(hash))) {
-        return Rule::Invoice.refuse("its hash was paid before, with less: use a new one");
+        return Rule::Invoice.refuse("a smaller amount was paid under its hash before: use a new hash");
     }
     let income = Purpose::income(hash);
     quota::check_ordered_payment(books)?;

@@ -279,7 +279,7 @@ fn the_delay_begins_with_the_last_approval_and_one_rejection_is_final() {
     stopped_by("quorum", it.show(&paid));
     it.world.move_clock(7);
     stopped_by("quorum", it.show(&expired));
-    assert!(why(it.show(&expired)).contains("has expired") && why(it.show(&paid)).contains("an equal request"));
+    assert!(why(it.show(&expired)).contains("has expired") && why(it.show(&paid)).contains("an identical request"));
     it.withdraw(BTC).unwrap();
     stopped_by("onchain-outputs", it.withdraw(1_000));
 }

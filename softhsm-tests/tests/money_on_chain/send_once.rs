@@ -293,7 +293,7 @@ async fn a_refused_send_leaves_no_order_at_the_signers_and_can_be_repeated() {
     for address in payees {
         let without_order = v1::SendCoinsRequest { address, amount_sat: Some(60_000), ..Default::default() };
         let refused = client.send_coins(without_order).await.unwrap_err();
-        assert!(refused.message().contains("nobody has ordered"), "{refused}");
+        assert!(refused.message().contains("no order covers"), "{refused}");
     }
     is_broadcast_alone(&scene, txid(&scene.ok(&send("2")))).await;
 }

@@ -39,7 +39,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     let invoice = alice.invoice(LARGE_MSAT, "large").await.unwrap();
     let request = v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() };
     let why = refused(client.pay_invoice(request).await, "payment-covered");
-    assert!(why.contains("nobody has ordered"), "{why}");
+    assert!(why.contains("no order covers"), "{why}");
     scene.in_flight(0).await.unwrap();
     let paid = async |invoice: String| {
         let request = v1::PayInvoiceRequest { invoice, ..Default::default() };

@@ -98,8 +98,8 @@ fn obstacle(books: &dyn Books, keys_id: &[u8; 32], channel: &ChannelState, wante
     let needed = needed(books.bound(), keys_id, channel);
     (needed > free).then(|| {
         format!(
-            "the channel needs {needed} of the {limit} rules.channel_places unless an operator without a daily order \
-             limit opens it, and {free} are free"
+            "the channel needs {needed} of the {limit} rules.channel_places, and {free} are free. It needs none if an \
+             operator without a daily order limit opens it"
         )
     })
 }

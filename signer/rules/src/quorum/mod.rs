@@ -186,7 +186,7 @@ pub fn resume(books: &mut dyn Books, policy: &Policy, id: Purpose, page: u16) ->
         let why = match wait_of(&id).get(books) {
             None => return Ok(None),
             Some(Wait::Rejected) => "was rejected by an approver",
-            Some(Wait::Taken) => "has paid an equal request",
+            Some(Wait::Taken) => "was used up by an identical request",
             Some(Wait::Begun) => "has expired without its approvals, or was withdrawn",
         };
         return Rule::Quorum.refuse(format!("the order {why}. Another attempt needs a new idempotency key"));

@@ -122,9 +122,10 @@ impl PinnedRules {
             }
         }
         match next.ceilings.get(BOUND) {
-            Some(&u64::MAX) => {
-                Err(format!("needs a daily loss limit, or a replica could go round it: give rules.{BOUND} a number"))
-            }
+            Some(&u64::MAX) => Err(format!(
+                "needs a daily loss limit, or a compromised replica could spend without approvals: give rules.{BOUND} \
+                 a number"
+            )),
             _ => Ok(next),
         }
     }

@@ -41,21 +41,23 @@ pub fn verify(
         ));
     }
     if order.node_id != node_id {
-        return Rule::Order.refuse(format!("it is for node {}", hex::encode(&order.node_id)));
+        return Rule::Order
+            .refuse(format!("the order is for another node, {}: sign one for this node", hex::encode(&order.node_id)));
     }
     // It could take the approval of a waiting order with its idempotency key.
     if order.expires == 0 {
-        return Rule::Order.refuse("it has no expiry: sign a new one");
+        return Rule::Order.refuse("the order has no expiry: sign a new one");
     }
     Ok((by, order))
 }
 
 pub fn check_expiry(books: &dyn Books, expires_ms: u64) -> Result<(), Refusal> {
     if expires_ms <= books.clock_ms() {
-        return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
+        return Rule::Order.refuse("the order has expired: sign a new one, and check this machine's clock");
     }
     if expires_ms > books.clock_ms() + DAY_MS + SKEW_MS {
-        return Rule::Order.refuse("it expires more than a day ahead");
+        return Rule::Order
+            .refuse("the order expires more than a day ahead: check the clock of the machine that signed it");
     }
     Ok(())
 }
@@ -98,8 +100,9 @@ impl Leaving {
             }
             Self::Later { what, rule, purpose, msat, spare_msat } => {
                 let pass = Pass { purpose: *purpose, msat: *msat };
-                check_allowance(books, msat.saturating_sub(life::ordered_msat(books, purpose, *spare_msat)))
-                    .or_else(|shortfall| pass.refuse(*rule, format!("the {what} {shortfall}")))
+                check_allowance(books, msat.saturating_sub(life::ordered_msat(books, purpose, *spare_msat))).or_else(
+                    |shortfall| pass.refuse(*rule, format!("no order covers the whole {what}, so it {shortfall}")),
+                )
             }
             Self::NoPayment(hash) => {
                 life::give_up_payment(books, hash);
@@ -148,14 +151,19 @@ fn reserve(
     check_allowance(books, more_msat).or_else(|shortfall| {
         // The next attempt to pay an offer has another hash.
         let pass = Pass { purpose: invoice.map_or(Purpose::payment(hash), |invoice| invoice.offer), msat };
-        let own = if life::is_rebalance(books, hash) { " to this node, for which no order counts," } else { "" };
-        pass.refuse(Rule::PaymentCovered, format!("payment {hash:?}{own} {shortfall}"))
+        let why = match life::is_rebalance(books, hash) {
+            true => format!("payment {hash:?} is a rebalance, so even with an order it {shortfall}"),
+            false => format!("no order covers payment {hash:?}, so it {shortfall}"),
+        };
+        pass.refuse(Rule::PaymentCovered, why)
     })?;
     if let Err(full) = purses::check(books, Limit::Allowance, more_msat)
         && purses::today(books).spent_msat(full.limit).saturating_add(more_msat) <= full.limit_msat
     {
-        return Rule::NoRoom
-            .refuse("HTLCs in flight take its room: try again when they end, or raise rules.max_daily_loss_sat");
+        return Rule::NoRoom.refuse(
+            "HTLCs in flight leave too little of the daily loss limit: try again when they end, or raise \
+             rules.max_daily_loss_sat",
+        );
     }
     purses::raise(books, hash, Purse::Allowance, msat, Payer::Purse)?;
     purses::hold(books, hash, DAY_MS);

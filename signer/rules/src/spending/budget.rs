@@ -28,7 +28,7 @@ pub(crate) fn allowance_left_msat(books: &dyn Books) -> u64 {
 
 /// The daily allowance is too small.
 #[derive(Debug, thiserror::Error)]
-#[error("needs {needed_sat}sat that nobody has ordered, and the daily allowance has {left_sat}sat left")]
+#[error("needs {needed_sat}sat of the daily allowance, which has {left_sat}sat left")]
 pub struct Shortfall {
     needed_sat: u64,
     left_sat: u64,

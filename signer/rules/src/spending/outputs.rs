@@ -42,8 +42,9 @@ pub fn check_payees(books: &dyn Books, payees: usize) -> Result<(), Refusal> {
     crate::old_copy::check(books)?;
     books.node().check_pause()?;
     match payees > MOST_PAYEES {
-        true => Rule::OnchainOutputs
-            .refuse(format!("the transaction pays {payees} third parties, the limit is {MOST_PAYEES}")),
+        true => Rule::OnchainOutputs.refuse(format!(
+            "the transaction pays {payees} third parties, the limit is {MOST_PAYEES}: split the batch"
+        )),
         false => Ok(()),
     }
 }
@@ -93,7 +94,8 @@ fn pay_uncounted_push(books: &mut dyn Books, keys_id: &[u8; 32]) -> Result<(), R
     books.set_channel(*keys_id, channel);
     let unordered_msat = msat - life::uncounted_push(books, msat);
     check_allowance(books, unordered_msat).or_else(|shortfall| {
-        Pass { purpose: Purpose::push(), msat }.refuse(Rule::Balance, format!("the push {shortfall}"))
+        Pass { purpose: Purpose::push(), msat }
+            .refuse(Rule::Balance, format!("no order covers the whole push, so it {shortfall}"))
     })?;
     take_allowance(books, unordered_msat)
 }
@@ -127,7 +129,7 @@ pub fn pay(
     }
     check_allowance(books, unordered_msat).or_else(|shortfall| {
         Pass { purpose: payout, msat: more_msat }
-            .refuse(Rule::OnchainOutputs, format!("the payment to {payee} {shortfall}"))
+            .refuse(Rule::OnchainOutputs, format!("no order covers the whole payment to {payee}, so it {shortfall}"))
     })?;
     take_allowance(books, unordered_msat)?;
     let total_msat = noted_msat(books, first).saturating_add(more_msat);

@@ -277,10 +277,11 @@ impl SignerCore {
         let node_id = self.identity.public_key().serialize();
         let (by, order) = verify(self.credentials.as_ref(), self.approvers.as_deref(), &node_id, signed)?;
         if order.message_hash != sha256::Hash::hash(message).to_byte_array() {
-            return Rule::Order.refuse("it is not for this message");
+            return Rule::Order
+                .refuse("the order is not for this message: make one with `holdfast order sign message`");
         }
         if order.expires.saturating_mul(1000) <= self.guard.look(|draft| draft.clock_ms()) {
-            return Rule::Order.refuse("it has expired: sign a new one, and check this machine's clock");
+            return Rule::Order.refuse("the order has expired: sign a new one, and check this machine's clock");
         }
         self.guard.node().admit(&by).or_else(|revoked| Rule::Order.refuse(revoked.why))?;
         Ok(by)

@@ -106,8 +106,8 @@ impl SignedOrder {
         if msat > left_msat {
             let (name, sat, left_sat) = (&self.by.name, msat.div_ceil(1000), left_msat / 1000);
             return Rule::Order.refuse(holdfast_proto::amounts::grouped(&format!(
-                "it is for {sat}sat, and {name} may order {left_sat}sat more today: wait until midnight UTC, or raise \
-                 `daily_orders_sat` in machines.toml (or in a handwritten signer.toml)"
+                "the order is for {sat}sat, and {name} may order {left_sat}sat more today: wait until midnight UTC, or \
+                 raise `daily_orders_sat` in machines.toml (or in a handwritten signer.toml)"
             )));
         }
         Ok(())
@@ -184,8 +184,8 @@ impl SignedOrder {
                 && listed(books, &life.payee).any(|other| !other.is_in_use())
             {
                 return Rule::Order.refuse(
-                    "the order of its idempotency key has paid or was dropped, and it would use another order for its \
-                     address: check that the withdrawal is unpaid, and use a new key",
+                    "the order under this idempotency key has paid or was dropped, so a repeat could pay the address \
+                     again: check that the withdrawal is unpaid, and use a new key",
                 );
             }
         }

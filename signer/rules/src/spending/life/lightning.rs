@@ -49,8 +49,9 @@ pub fn take(books: &mut dyn Books, hash: &Digest, msat: u64) -> Result<(), Refus
         let owed = former::owed_totals(books, hash);
         life.grant_from(books, owed, msat);
     } else {
-        return Rule::PaymentCovered
-            .refuse(format!("payment {hash:?} exceeds its order, or its operator's daily order limit"));
+        return Rule::PaymentCovered.refuse(format!(
+            "payment {hash:?} exceeds its order, or its operator's daily order limit: see `holdfast signer limits show`"
+        ));
     }
     life.store(books);
     Ok(())
