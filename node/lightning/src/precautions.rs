@@ -60,8 +60,8 @@ impl fmt::Display for Missing {
             // This names no address, because a hijacked replica could name its own.
             Self::WatchtowerReserve => write!(
                 f,
-                "the watchtower could not pay for a claim: send {FIRST_RESERVE_SAT}sat to the address that \
-                 `holdfast-signer reserve address` prints, and wait for a confirmation"
+                "the watchtower reserve is too small to defend a channel: send {FIRST_RESERVE_SAT}sat to the address \
+                 that `holdfast-signer reserve address` prints, and wait for a confirmation"
             ),
         }
     }

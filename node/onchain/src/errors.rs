@@ -29,7 +29,7 @@ pub fn wallet_error(error: WalletError) -> Error {
 fn not_built(error: &WalletError) -> Option<String> {
     match error {
         WalletError::Build(CreateTxError::OutputBelowDustLimit(_)) => {
-            Some("is below the dust limit: the network would not relay it".into())
+            Some("is below the dust limit: the network would not relay it, so send more".into())
         }
         WalletError::Build(CreateTxError::FeeRateTooLow { required }) => {
             Some(format!("must be at least {} to replace the transaction", required.to_sat_per_vb_ceil()))

@@ -176,11 +176,14 @@ pub enum WalletError {
     Build(#[from] bdk_wallet::error::CreateTxError),
     #[error("the transaction is not fully signed: {0}")]
     Unsigned(String),
-    #[error("it would leave {left} in the wallet, which keeps a reserve of {reserve} for the fees of closing channels")]
+    #[error(
+        "it would leave {left} in the wallet, which keeps a reserve of {reserve} for the fees of closing channels: \
+         send less, or deposit more"
+    )]
     Reserve { left: Amount, reserve: Amount },
     #[error(
-        "it needs the confirmed UTXOs that hold the reserve of {reserve} for the fees of closing channels: try again \
-         when the wallet's pending transactions are confirmed"
+        "it needs the confirmed UTXOs that hold the wallet reserve of {reserve} for the fees of closing channels: try \
+         again when the wallet's pending transactions are confirmed"
     )]
     ReserveUnconfirmed { reserve: Amount },
     #[error(

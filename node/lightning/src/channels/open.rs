@@ -198,8 +198,8 @@ impl Channels {
         let needed: u64 = placed.map(|(new, _)| closing::places(our_htlcs + peers_htlcs(&new.config))).sum();
         if needed > free {
             let why = format!(
-                "it needs {needed} of rules.channel_places, and {free} are free: ask an operator without a daily order \
-                 limit to open it"
+                "the channel needs {needed} of the signers' rules.channel_places, and {free} are free: ask an operator \
+                 without a daily order limit to open it"
             );
             return Err(Error::refused("loss-bound", why));
         }
@@ -238,7 +238,7 @@ impl Channels {
             if is_repeated || self.dialer.is_hopeful(&peer) {
                 return Err(Error::unavailable(format!("peer {peer}: not connected yet")));
             }
-            return Err(Error::misuse("address", "is needed: the peer is not connected"));
+            return Err(Error::misuse("address", "is needed: the peer is not connected, so add its host and port"));
         }
         Ok(())
     }
@@ -299,7 +299,9 @@ impl Channels {
         let reserve = capacities().fold(self.exposure(), |exposure, sat| exposure.with_new(sat)).reserve();
         let Source::Wallet { sat_per_kw } = source else {
             let missing = reserve.total.to_sat().saturating_sub(self.wallet.balance().spendable_sat);
-            let why = format!("needs a reserve for closes in the node's own wallet: deposit {missing}sat first");
+            let why = format!(
+                "needs the wallet reserve for its close, even if another wallet funds it: deposit {missing}sat first"
+            );
             return if missing == 0 { Ok(Vec::new()) } else { Err(Error::misuse("capacity_sat", why)) };
         };
         let output = |sat| TxOut { script_pubkey: ScriptBuf::new().to_p2wsh(), value: Amount::from_sat(sat) };
@@ -323,8 +325,9 @@ impl Channels {
             _ => {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
                 let why = format!(
-                    "needs {capacity_sat}sat, a fee, and a reserve of {reserve}sat for closes, but the wallet can spend \
-                     only {spendable}sat: choose a smaller capacity, or wait until your deposits have confirmed"
+                    "needs {capacity_sat}sat, a fee, and a wallet reserve of {reserve}sat for closes, but the wallet \
+                     can spend only {spendable}sat: choose a smaller capacity, or wait until your deposits have \
+                     confirmed"
                 );
                 Error::misuse("capacity_sat", why)
             }

@@ -138,7 +138,10 @@ impl Onchain {
         if let Some(most_sat) = request.max_fee_sat.filter(|most_sat| signed(fee.to_sat()) > *most_sat) {
             return Err(Error::misuse(
                 "max_fee_sat",
-                format!("is {most_sat}, and the fee would be {}sat", fee.to_sat()),
+                format!(
+                    "is {most_sat}, and the fee would be {}sat: raise it, or choose a lower fee rate",
+                    fee.to_sat()
+                ),
             ));
         }
         Ok((coins, fee))
@@ -196,7 +199,7 @@ fn smaller_parts(amount_sat: u64, coins: u64, fee_sat: u64, ordered_sat: u64) ->
     let covered = (coins * ordered_sat / fee_sat).checked_sub(2).filter(|covered| *covered > 0)?;
     let part_sat = amount_sat / coins * covered;
     Some(format!(
-        "; or withdraw in parts of at most {part_sat}sat, because its {coins} UTXOs cost {fee_sat}sat, and each \
-         withdrawal orders only {ordered_sat}sat for its fee"
+        "; or withdraw in parts of at most {part_sat}sat, because its {coins} UTXOs cost {fee_sat}sat in fees, and a \
+         withdrawal's order covers only {ordered_sat}sat of those"
     ))
 }

@@ -95,7 +95,9 @@ fn by_order(order: OrderFacts) -> State {
     match (order.state, order.found, order.tie) {
         (OrderState::Unknown | OrderState::Unpaid, ..) if loss.may_lack_orders => {
             let remedy = "look for it on the chain, and run `holdfast database decide --rest --failed`";
-            State::Undecided(may_be_done(format!("the lost guard may have signed this withdrawal: {remedy}")))
+            State::Undecided(may_be_done(format!(
+                "the guard has lost records, so the signers may have signed this withdrawal: {remedy}"
+            )))
         }
         // It could take the coin of a lost withdrawal that the mempool has dropped. If both pay the same amount to the
         // same address, one output would then count for both.
@@ -107,7 +109,9 @@ fn by_order(order: OrderFacts) -> State {
         (_, Some(paying), _) => State::Sent { first: paying, paying },
         (_, None, Some(tie)) => by_tie(&tie),
         (OrderState::Unknown | OrderState::Unpaid, None, None) => State::New,
-        (OrderState::InUse | OrderState::CarriedOut, None, None) => State::Undecided(may_be_sent("its order has paid")),
+        (OrderState::InUse | OrderState::CarriedOut, None, None) => {
+            State::Undecided(may_be_sent("the signers have signed a transaction for its order"))
+        }
     }
 }
 
@@ -120,7 +124,8 @@ fn by_order_without_loss(order: OrderFacts) -> State {
         // Another request has used this order.
         (None, Some(tie)) if tie.is_in_wallet => State::New,
         (None, Some(tie)) if tie.is_coin_gone => {
-            let why = "its order is tied to replaced change, so its payee was not paid: send again with a new key";
+            let why = "it spends the change of a transaction that was replaced, so its payee was not paid: send again \
+             with a new key";
             State::Failed(Error::refused("double-spent", why))
         }
         (None, Some(tie)) => by_tie(&tie),

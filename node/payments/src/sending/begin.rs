@@ -433,6 +433,6 @@ impl Sending {
 pub(super) fn ordered_before(payment_id: [u8; 32]) -> Error {
     let id = hex::encode(payment_id);
     Error::AlreadyExists(format!(
-        "payment {id} pays this invoice already, and was not ordered with this idempotency key: nothing more is paid"
+        "payment {id} pays this invoice already, and was not begun with this idempotency key: nothing more is paid"
     ))
 }

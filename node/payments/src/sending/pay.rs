@@ -52,7 +52,10 @@ impl Bill {
             (Some(amount), None) | (None, Some(amount)) => amount,
             (Some(amount), Some(given)) if amount == given => amount,
             (Some(amount), Some(_)) => {
-                return Err(Error::misuse("amount_msat", format!("the invoice is for {amount}msat")));
+                return Err(Error::misuse(
+                    "amount_msat",
+                    format!("the invoice is for {amount}msat: leave the amount out"),
+                ));
             }
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the invoice has no amount")),
         };

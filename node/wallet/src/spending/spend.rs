@@ -297,8 +297,10 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
     if let Some(coin) = coins.iter().find(|coin| !inner.wallet.get_utxo(**coin).is_some_and(|coin| purse.has(coin))) {
         let why = match inner.wallet.get_utxo(*coin) {
             None => "is not in the wallet, or is spent",
-            Some(_) if inner.wallet.is_outpoint_locked(*coin) => "is promised to a transaction that is not sent yet",
-            Some(_) if inner.reservations.has(coin) => "pays for a channel's close",
+            Some(_) if inner.wallet.is_outpoint_locked(*coin) => {
+                "is promised to a transaction that is not sent yet: choose another"
+            }
+            Some(_) if inner.reservations.has(coin) => "pays for a channel's close: choose another",
             Some(found) if !inner.is_mature(found) => "is a block reward and matures only after a hundred blocks",
             Some(found) if found.keychain == KeychainKind::External => {
                 "is not confirmed, and its sender may take it back"
