@@ -10,7 +10,7 @@ use bitcoin::{Address, Amount, Block, OutPoint, Transaction, Txid};
 use holdfast_model::Page;
 
 use crate::{
-    addresses::scripts::{Form, KEYCHAINS, Place, places},
+    addresses::scripts::{AddressIndex, Form, KEYCHAINS, places},
     wallet::{Inner, Wallet, WalletError},
 };
 
@@ -116,7 +116,7 @@ impl Wallet {
 
     pub fn address_of(&self, given: &GivenAddress) -> Address {
         let keychain = if given.is_change { KeychainKind::Internal } else { KeychainKind::External };
-        self.lock().wallet.address(Place { keychain, index: given.index, form: given.form })
+        self.lock().wallet.address(AddressIndex { keychain, index: given.index, form: given.form })
     }
 
     /// The receive address with this index.
@@ -154,7 +154,7 @@ impl Wallet {
         if tip.get(height).is_some_and(|known| known.hash() != id.hash) {
             return Err(WalletError::Reorganised(height));
         }
-        for Place { keychain, index, .. } in paid_ahead {
+        for AddressIndex { keychain, index, .. } in paid_ahead {
             inner.wallet.scripts_mut().reveal_to(keychain, index);
         }
         let is_overlooked = self.note_taproot_deposits(&inner, block) && inner.taproot.has_overlooked(height);

@@ -19,7 +19,7 @@ use lightning::chain::{BestBlock, Listen};
 use crate::{
     addresses::{
         lookahead::Lookahead,
-        scripts::{Form, KEYCHAINS, Place},
+        scripts::{AddressIndex, Form, KEYCHAINS},
         taproot::Taproot,
     },
     spending::{
@@ -120,13 +120,13 @@ impl Inner {
         let keychain = KeychainKind::External;
         let index = self.wallet.scripts().next_index(keychain);
         self.wallet.scripts_mut().reveal_to(keychain, index);
-        AddressInfo { index, keychain, address: self.wallet.address(Place { keychain, index, form }) }
+        AddressInfo { index, keychain, address: self.wallet.address(AddressIndex { keychain, index, form }) }
     }
 
     /// The script of the next unused change address. After the last one that the signer knows, they repeat.
     pub(crate) fn own_script(&mut self) -> ScriptBuf {
         let place = self.wallet.scripts_mut().unused_change();
-        self.wallet.scripts().script(Place { index: place.index % SIGNERS_WINDOW, ..place })
+        self.wallet.scripts().script(AddressIndex { index: place.index % SIGNERS_WINDOW, ..place })
     }
 
     /// Like [`Self::own_script`], but the next call returns another one.
@@ -464,7 +464,7 @@ impl Wallet {
         let address = |script: &Script| {
             // Change and the money of closed channels go to the other keychain.
             match wallet.scripts().place(script) {
-                Some(Place { keychain: KeychainKind::External, .. }) => {
+                Some(AddressIndex { keychain: KeychainKind::External, .. }) => {
                     Address::from_script(script, wallet.network()).ok()
                 }
                 _ => None,

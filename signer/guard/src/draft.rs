@@ -16,7 +16,7 @@ use holdfast_proto::{
 use holdfast_signer_rules::{
     Refusal,
     allowance::Spending,
-    archive::catalog::{self, Catalog, Key, Place},
+    archive::catalog::{self, BatchLocation, Catalog, Key},
     bound::{Bound, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
@@ -54,14 +54,14 @@ pub struct Draft<'a> {
     deadline: Option<Instant>,
     fetched: Arc<Fetched>,
     /// The archived entries that the rules have asked for, and that `fetched` lacks.
-    wanted: RefCell<BTreeSet<(Place, Key)>>,
+    wanted: RefCell<BTreeSet<(BatchLocation, Key)>>,
 }
 
 /// Unwinds a decision that has passed its deadline, so that no rule has to check the time.
 struct TooLong;
 
 /// What batches of the archive have under these keys. A batch never changes, so this is never outdated.
-pub(super) type Fetched = BTreeMap<(Place, Key), Option<catalog::Entry>>;
+pub(super) type Fetched = BTreeMap<(BatchLocation, Key), Option<catalog::Entry>>;
 
 impl<'a> Draft<'a> {
     pub(super) fn new(records: &'a Records, impairment: Option<&'a str>, clock_ms: u64) -> Self {
@@ -90,7 +90,7 @@ impl<'a> Draft<'a> {
     }
 
     /// Unless this is empty, the rules have taken an entry for absent that may exist, and their result must be discarded.
-    pub(super) fn take_wanted(&self) -> BTreeSet<(Place, Key)> {
+    pub(super) fn take_wanted(&self) -> BTreeSet<(BatchLocation, Key)> {
         self.wanted.take()
     }
 
@@ -317,7 +317,7 @@ impl Books for Draft<'_> {
         self.set(Record::Catalog(record, Arc::new(catalog)));
     }
 
-    fn fetched(&self, place: Place, key: Key) -> Option<&catalog::Entry> {
+    fn fetched(&self, place: BatchLocation, key: Key) -> Option<&catalog::Entry> {
         let known = self.fetched.get(&(place, key));
         if known.is_none() {
             self.wanted.borrow_mut().insert((place, key));

@@ -24,7 +24,7 @@ impl Waiters {
     pub(super) fn add(&self, id: &str, direction: PaymentDirection) -> PaymentEvents<'_> {
         let name = (id.to_owned(), direction);
         let events = self.lock().entry(name.clone()).or_default().subscribe();
-        PaymentEvents { events, _place: Place { waiters: self, name } }
+        PaymentEvents { events, _waiter: Waiter { waiters: self, name } }
     }
 
     pub(super) fn wake(&self, event: &v1::Event) {
@@ -49,9 +49,9 @@ impl Waiters {
 }
 
 pub struct PaymentEvents<'a> {
-    /// It is dropped first, so that the place sees whether any other receiver is left.
+    /// It is dropped first, so that the waiter sees whether any other receiver is left.
     events: watch::Receiver<()>,
-    _place: Place<'a>,
+    _waiter: Waiter<'a>,
 }
 
 impl PaymentEvents<'_> {
@@ -61,12 +61,12 @@ impl PaymentEvents<'_> {
     }
 }
 
-struct Place<'a> {
+struct Waiter<'a> {
     waiters: &'a Waiters,
     name: Name,
 }
 
-impl Drop for Place<'_> {
+impl Drop for Waiter<'_> {
     fn drop(&mut self) {
         let mut waiters = self.waiters.lock();
         if waiters.get(&self.name).is_some_and(watch::Sender::is_closed) {

@@ -40,7 +40,7 @@ use tonic::Status;
 use self::{
     certificate::Certificate,
     drain::{Counted, OpenCalls},
-    places::{Busy, Place, Places},
+    places::{Busy, ConnectionPermit, Places},
 };
 use crate::{gateway::Gateway, methods::Method};
 
@@ -88,7 +88,7 @@ pub async fn serve(gateway: Arc<Gateway>, listener: TcpListener, certificate: Ar
 }
 
 /// Waits while every connection has an open call.
-async fn find_place(places: &Places, address: IpAddr, crowding: &mut Tally) -> Place {
+async fn find_place(places: &Places, address: IpAddr, crowding: &mut Tally) -> ConnectionPermit {
     loop {
         let taken = places.take(address);
         if !matches!(taken, Some((_, None))) {
@@ -111,7 +111,13 @@ async fn find_place(places: &Places, address: IpAddr, crowding: &mut Tally) -> P
     }
 }
 
-async fn connection(gateway: Arc<Gateway>, calls: OpenCalls, place: Place, tcp: TcpStream, acceptor: TlsAcceptor) {
+async fn connection(
+    gateway: Arc<Gateway>,
+    calls: OpenCalls,
+    place: ConnectionPermit,
+    tcp: TcpStream,
+    acceptor: TlsAcceptor,
+) {
     // Without these, the connection only answers later, or stays longer after its client has vanished.
     let _ = tcp.set_nodelay(true);
     let keepalive = TcpKeepalive::new().with_time(Duration::from_secs(30)).with_interval(Duration::from_secs(10));
@@ -155,7 +161,7 @@ async fn connection(gateway: Arc<Gateway>, calls: OpenCalls, place: Place, tcp: 
 struct Connection {
     gateway: Arc<Gateway>,
     calls: OpenCalls,
-    place: Place,
+    place: ConnectionPermit,
     /// Set once it has become a WebSocket.
     session: Mutex<Option<websocket::Session>>,
 }

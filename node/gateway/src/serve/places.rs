@@ -55,14 +55,14 @@ impl Places {
 
     /// Gives a new connection a place, and returns whose connection it has closed for that. Returns `None` while no
     /// connection may be closed.
-    pub fn take(&self, address: IpAddr) -> Option<(Place, Option<Holder>)> {
+    pub fn take(&self, address: IpAddr) -> Option<(ConnectionPermit, Option<Holder>)> {
         let mut table = self.lock();
         let replaced = if table.taken.len() < table.most { None } else { Some(table.close_one()?) };
         let (id, closed) = (table.next_id, CancellationToken::new());
         table.next_id += 1;
         let holder = Holder::Stranger(origin(address));
         table.taken.insert(id, Entry { holder, open_calls: 0, idle_since: Instant::now(), closed: closed.clone() });
-        Some((Place { places: self.clone(), id, closed }, replaced))
+        Some((ConnectionPermit { places: self.clone(), id, closed }, replaced))
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -94,15 +94,15 @@ impl Table {
     }
 }
 
-/// One connection's place, until this is dropped.
-pub struct Place {
+/// Holds a place for one connection, until it is dropped.
+pub struct ConnectionPermit {
     places: Places,
     id: u64,
     /// Cancelled when the connection must end at once.
     pub closed: CancellationToken,
 }
 
-impl Place {
+impl ConnectionPermit {
     pub fn has_token(&self) -> bool {
         self.places.lock().taken.get(&self.id).is_some_and(|entry| matches!(entry.holder, Holder::Token(_)))
     }
@@ -135,7 +135,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for ConnectionPermit {
     fn drop(&mut self) {
         self.places.lock().remove(self.id);
     }
@@ -169,7 +169,7 @@ mod tests {
 
     const ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
-    fn connect(places: &Places, token: &str) -> Place {
+    fn connect(places: &Places, token: &str) -> ConnectionPermit {
         let (place, _) = places.take(ADDRESS).unwrap();
         place.show_token(token);
         place

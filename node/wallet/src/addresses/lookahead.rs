@@ -6,7 +6,7 @@ use bdk_wallet::KeychainKind;
 use bitcoin::{Block, Script, ScriptBuf};
 
 use crate::{
-    addresses::scripts::{Form, Place},
+    addresses::scripts::{AddressIndex, Form},
     wallet::{SIGNERS_WINDOW, Wallet},
 };
 
@@ -21,7 +21,7 @@ const SERIES: [(KeychainKind, Form); 3] = [
 
 #[derive(Default)]
 pub(crate) struct Lookahead {
-    scripts: HashMap<ScriptBuf, Place>,
+    scripts: HashMap<ScriptBuf, AddressIndex>,
     /// How many of each of the [`SERIES`].
     derived: [u32; 3],
 }
@@ -61,7 +61,7 @@ impl Wallet {
     }
 
     /// The addresses among those that the block pays to.
-    pub(crate) fn paid_ahead(&self, block: &Block) -> Vec<Place> {
+    pub(crate) fn paid_ahead(&self, block: &Block) -> Vec<AddressIndex> {
         let known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
         let outputs = block.txdata.iter().flat_map(|tx| &tx.output);
         outputs.filter_map(|output| known.scripts.get(&output.script_pubkey).copied()).collect()
@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn one_rescan_finds_coins_behind_any_gap_and_gives_their_addresses_out_no_more() {
         let lost = open(&Arc::new(Memory::default()));
-        let script = |(keychain, form), index| lost.lock().wallet.scripts().script(Place { keychain, index, form });
+        let script =
+            |(keychain, form), index| lost.lock().wallet.scripts().script(AddressIndex { keychain, index, form });
         let paid = [(SERIES[0], 600), (SERIES[0], 40), (SERIES[2], 300), (SERIES[1], 1200)];
         let mut previous = genesis_block(Network::Regtest).block_hash();
         let blocks = (1..).zip(paid).map(|(height, (series, index))| {

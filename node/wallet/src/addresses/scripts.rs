@@ -31,12 +31,12 @@ pub(crate) struct Scripts {
     next: [u32; 2],
     receive: ReceiveScripts,
     /// The change scripts, and the receive scripts that were paid.
-    watched: SpkTxOutIndex<Place>,
+    watched: SpkTxOutIndex<AddressIndex>,
     /// The addresses that settled transactions have paid to. `watched` lacks their outputs.
-    settled: BTreeMap<Place, Received>,
+    settled: BTreeMap<AddressIndex, Received>,
     /// The outputs that a settled transaction has made or spent while the other side is still in memory, each with its
     /// address if that is the wallet's. A consolidation has hundreds, and BDK would need six times the memory for them.
-    spent: BTreeMap<OutPoint, (Option<Place>, TxOut)>,
+    spent: BTreeMap<OutPoint, (Option<AddressIndex>, TxOut)>,
     /// While this is set, new transactions are not searched for the wallet's outputs.
     pub is_paused: bool,
     staged: keychain_txout::ChangeSet,
@@ -84,7 +84,7 @@ impl Scripts {
         }
         // An address must stay used, even if the wallet began to watch it only after its payment had settled.
         let is_only_proof =
-            |place: &Place, coin: OutPoint| self.spent.contains_key(&coin) && !self.settled.contains_key(place);
+            |place: &AddressIndex, coin: OutPoint| self.spent.contains_key(&coin) && !self.settled.contains_key(place);
         let kept = self.watched.txouts().filter(|(place, coin, _)| keep(*coin) || is_only_proof(place, *coin));
         for (place, outpoint, output) in kept {
             watched.insert_spk(*place, output.script_pubkey.clone());
@@ -101,12 +101,12 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn settled(&self) -> &BTreeMap<Place, Received> {
+    pub(crate) fn settled(&self) -> &BTreeMap<AddressIndex, Received> {
         &self.settled
     }
 
     /// Returns what settled transactions have paid to an address, which counts as used from now on.
-    pub(crate) fn settled_mut(&mut self, place: Place) -> &mut Received {
+    pub(crate) fn settled_mut(&mut self, place: AddressIndex) -> &mut Received {
         self.watched.mark_used(&place);
         self.settled.entry(place).or_default()
     }
@@ -180,24 +180,24 @@ impl Scripts {
     }
 
     /// The first change address that is neither paid to nor marked.
-    pub(crate) fn unused_change(&mut self) -> Place {
+    pub(crate) fn unused_change(&mut self) -> AddressIndex {
         let all = places(KeychainKind::Internal, 0..self.next_index(KeychainKind::Internal));
         let place = self.watched.unused_spks(all.clone()).next().map_or(all.end, |(place, _)| *place);
         self.reveal_to(place.keychain, place.index);
         place
     }
 
-    pub(crate) fn mark_used(&mut self, place: Place) {
+    pub(crate) fn mark_used(&mut self, place: AddressIndex) {
         self.watched.mark_used(&place);
     }
 
-    pub(crate) fn unmark_used(&mut self, place: Place) {
+    pub(crate) fn unmark_used(&mut self, place: AddressIndex) {
         if !self.settled.contains_key(&place) {
             self.watched.unmark_used(&place);
         }
     }
 
-    pub(crate) fn script(&self, place: Place) -> ScriptBuf {
+    pub(crate) fn script(&self, place: AddressIndex) -> ScriptBuf {
         let derive = || place.form.script(self.branch(place.keychain).key(place.index));
         let known = match place.keychain {
             KeychainKind::External => self.receive.of_key(place.index).map(|both| both[place.form as usize].to_owned()),
@@ -206,15 +206,16 @@ impl Scripts {
         known.unwrap_or_else(derive)
     }
 
-    pub(crate) fn place(&self, script: &Script) -> Option<Place> {
+    pub(crate) fn place(&self, script: &Script) -> Option<AddressIndex> {
         let form = if script.is_p2tr() { Form::Taproot } else { Form::P2wpkh };
-        let receives = self.receive.key_of(script).map(|index| Place { keychain: KeychainKind::External, index, form });
+        let receives =
+            self.receive.key_of(script).map(|index| AddressIndex { keychain: KeychainKind::External, index, form });
         receives.or_else(|| self.watched.index_of_spk(script.to_owned()).copied())
     }
 
     /// An output that pays to the wallet, even if it is spent or its transaction was replaced. It is absent once both its
     /// transaction and its spender are settled.
-    pub(crate) fn txout(&self, outpoint: OutPoint) -> Option<(&Place, &TxOut)> {
+    pub(crate) fn txout(&self, outpoint: OutPoint) -> Option<(&AddressIndex, &TxOut)> {
         self.watched.txout(outpoint).or_else(|| {
             let (place, output) = self.spent.get(&outpoint)?;
             Some((place.as_ref()?, output))
@@ -226,7 +227,7 @@ impl Scripts {
         &self,
         keychain: KeychainKind,
         indexes: Range<u32>,
-    ) -> impl DoubleEndedIterator<Item = (&Place, OutPoint)> {
+    ) -> impl DoubleEndedIterator<Item = (&AddressIndex, OutPoint)> {
         // BDK's own `outputs_in_range` includes the end of a range.
         let (Range { start, end }, least) = (places(keychain, indexes), OutPoint::new(Txid::all_zeros(), 0));
         self.watched.outpoints().range((start, least)..(end, least)).map(|(place, outpoint)| (place, *outpoint))
@@ -272,14 +273,14 @@ impl Indexer for Scripts {
 
 /// Names one address of the wallet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Place {
+pub(crate) struct AddressIndex {
     pub keychain: KeychainKind,
     pub index: u32,
     pub form: Form,
 }
 
-pub(crate) fn places(keychain: KeychainKind, indexes: Range<u32>) -> Range<Place> {
-    let first = |index| Place { keychain, index, form: Form::P2wpkh };
+pub(crate) fn places(keychain: KeychainKind, indexes: Range<u32>) -> Range<AddressIndex> {
+    let first = |index| AddressIndex { keychain, index, form: Form::P2wpkh };
     first(indexes.start)..first(indexes.end)
 }
 
@@ -341,12 +342,12 @@ impl Branch {
     }
 
     /// Derives many scripts on all cores.
-    pub(crate) fn derive(&self, indexes: Range<u32>, forms: &[Form]) -> Vec<(ScriptBuf, Place)> {
+    pub(crate) fn derive(&self, indexes: Range<u32>, forms: &[Form]) -> Vec<(ScriptBuf, AddressIndex)> {
         const LEAST_SHARE: usize = 1000;
         let keychain = self.keychain;
         let scripts = move |index| {
             let key = self.key(index);
-            forms.iter().map(move |&form| (form.script(key), Place { keychain, index, form }))
+            forms.iter().map(move |&form| (form.script(key), AddressIndex { keychain, index, form }))
         };
         if indexes.len() <= LEAST_SHARE {
             return indexes.flat_map(scripts).collect();

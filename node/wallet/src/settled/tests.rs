@@ -18,7 +18,7 @@ use proptest::{
 use super::*;
 use crate::{
     Form, Listed, Movement,
-    addresses::scripts::Place,
+    addresses::scripts::AddressIndex,
     storage::records::BLOCKS_KEPT,
     tests::{Memory, Standby, all_addresses, block, open, pay, whole_list},
 };
@@ -270,7 +270,7 @@ impl World {
         let coins = |count| Vec::from_iter(unspent.iter().copied().cycle().skip(pick).take(unspent.len().min(count)));
         match step {
             0 if self.far.is_none() => {
-                let place = Place { keychain: KeychainKind::External, index: FAR, form: Form::P2wpkh };
+                let place = AddressIndex { keychain: KeychainKind::External, index: FAR, form: Form::P2wpkh };
                 let far = self.nodes[0].wallet.lock().wallet.scripts().script(place);
                 let own = vec![self.address(pick), far];
                 self.far = Some(self.send(&[], own).compute_txid());

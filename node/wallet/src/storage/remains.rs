@@ -12,7 +12,7 @@ use holdfast_model::KvKey;
 use serde::de::Error;
 
 use crate::{
-    addresses::scripts::{Form, Place, Received, Scripts, places},
+    addresses::scripts::{AddressIndex, Form, Received, Scripts, places},
     storage::records::{Kv, NAMESPACE, RecordsError, infallible},
 };
 
@@ -30,7 +30,7 @@ pub(crate) struct Remains {
     /// this, the first would seem to have a coin, and the second to spend a stranger's.
     pub spent: Vec<(OutPoint, TxOut)>,
     /// The addresses that settled transactions have paid to.
-    pub received: BTreeMap<Place, Received>,
+    pub received: BTreeMap<AddressIndex, Received>,
 }
 
 /// One address in a record: whether it is for change, its index, whether it is taproot, its payments, and their sum.
@@ -53,7 +53,8 @@ impl Remains {
                 let (is_change, index, is_taproot, payments, sat) = entry;
                 let keychain = if is_change { KeychainKind::Internal } else { KeychainKind::External };
                 let form = if is_taproot { Form::Taproot } else { Form::P2wpkh };
-                all.received.insert(Place { keychain, index, form }, Received { payments, sum: Amount::from_sat(sat) });
+                all.received
+                    .insert(AddressIndex { keychain, index, form }, Received { payments, sum: Amount::from_sat(sat) });
             }
         }
         Ok(all)
@@ -83,11 +84,15 @@ pub(crate) fn write_spent(kv: &Kv, all: &Scripts, changed: impl Iterator<Item = 
 }
 
 /// Writes the records that contain the `changed` addresses.
-pub(crate) fn write_received(kv: &Kv, all: &BTreeMap<Place, Received>, changed: impl Iterator<Item = Place>) {
+pub(crate) fn write_received(
+    kv: &Kv,
+    all: &BTreeMap<AddressIndex, Received>,
+    changed: impl Iterator<Item = AddressIndex>,
+) {
     let records: BTreeSet<_> = changed.map(|place| (place.keychain, place.index / KEYS_A_RECORD)).collect();
     for (keychain, number) in records {
         let is_change = keychain == KeychainKind::Internal;
-        let entry = |(place, paid): (&Place, &Received)| -> Entry {
+        let entry = |(place, paid): (&AddressIndex, &Received)| -> Entry {
             (is_change, place.index, place.form == Form::Taproot, paid.payments, paid.sum.to_sat())
         };
         let entries = all.range(places(keychain, number * KEYS_A_RECORD..(number + 1) * KEYS_A_RECORD)).map(entry);

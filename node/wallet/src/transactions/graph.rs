@@ -20,7 +20,7 @@ use bdk_wallet::{
 use bitcoin::{Address, Amount, Block, Network, OutPoint, Script, Transaction, TxIn, TxOut, Txid};
 
 use crate::{
-    addresses::scripts::{Branch, Place, Scripts},
+    addresses::scripts::{AddressIndex, Branch, Scripts},
     storage::remains::Remains,
     transactions::{
         conflicts::{DoubleSpent, double_spent},
@@ -115,7 +115,7 @@ impl Graph {
         &mut self.indexed.index
     }
 
-    pub(crate) fn address(&self, place: Place) -> Address {
+    pub(crate) fn address(&self, place: AddressIndex) -> Address {
         // Both forms are witness programs.
         Address::from_script(&self.scripts().script(place), self.network).expect("our scripts have addresses")
     }

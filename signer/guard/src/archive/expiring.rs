@@ -13,7 +13,7 @@ use std::{
 use holdfast_proto::error::Error;
 use holdfast_signer_rules::archive::{
     self, Batch, Link, Section,
-    catalog::{self, Key, Place},
+    catalog::{self, BatchLocation, Key},
 };
 
 use super::{MOST_FOUND, link_of, missing};
@@ -61,7 +61,7 @@ impl Guard {
     }
 
     /// Adds all of `wanted` to `fetched`, or fails.
-    fn fetch(&self, wanted: BTreeSet<(Place, Key)>, fetched: &mut Fetched) -> Result<(), StoreError> {
+    fn fetch(&self, wanted: BTreeSet<(BatchLocation, Key)>, fetched: &mut Fetched) -> Result<(), StoreError> {
         let mut sections = BTreeMap::<Section, BTreeMap<Link, Vec<_>>>::new();
         for (place, key) in wanted {
             sections.entry(place.section(key.bucket())).or_default().entry(place.link).or_default().push((place, key));
@@ -113,7 +113,7 @@ impl Guard {
             for (last_day, entries) in batches {
                 let name = catalog::section(bucket, last_day).key();
                 let sealed = self.sealer.seal(Kind::Batch(&name), 0, &Batch::Expiring(entries.clone()))?;
-                moves.push((bucket, Place { last_day, link: link_of(&sealed), precedes_loss: false }, entries));
+                moves.push((bucket, BatchLocation { last_day, link: link_of(&sealed), precedes_loss: false }, entries));
                 bytes += sealed.len() as u64;
                 sections.entry(name).or_default().push(sealed);
             }

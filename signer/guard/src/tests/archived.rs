@@ -6,7 +6,7 @@ use holdfast_proto::{error::Error, signer::v1::OrderState};
 use holdfast_signer_rules::{
     archive::{
         Link, Section,
-        catalog::{self, Place},
+        catalog::{self, BatchLocation},
     },
     channel::Digest,
     notes::Tally,
@@ -105,7 +105,7 @@ fn a_part_that_arrives_during_a_move_counts() {
         let bucket = (0..Purpose::BUCKETS).find(|bucket| !catalog::due(books, *bucket).is_empty()).unwrap();
         let (last_day, entries) = catalog::due(books, bucket).pop_first().unwrap();
         receipts::record(books, &hash(1), MSAT);
-        catalog::moved(books, bucket, Place { last_day, link: Link(1), precedes_loss: false }, &entries);
+        catalog::moved(books, bucket, BatchLocation { last_day, link: Link(1), precedes_loss: false }, &entries);
         Ok(receipts::arrival(books, &hash(1)))
     });
     assert_eq!(arrival.unwrap(), Arrival::Ours { msat: 2 * MSAT });

@@ -13,7 +13,7 @@ use holdfast_signer_rules::{
     RulesConfig,
     archive::{
         Link,
-        catalog::{self, Catalog, Place},
+        catalog::{self, BatchLocation, Catalog},
     },
     bound::quota,
     orders::Purpose,
@@ -78,7 +78,7 @@ fn round(guard: &Guard, first: u64, count: u64) -> Duration {
 
 fn fill_catalogs(guard: &Guard, rate: u32) {
     let batch_count = rate as usize * 86_400 * KEPT_DAYS / usize::from(Purpose::BUCKETS) / TAGS_IN_BATCH;
-    let place = |index: usize| Place {
+    let place = |index: usize| BatchLocation {
         last_day: u32::try_from(START_MS / DAY_MS + (index * KEPT_DAYS / batch_count) as u64).unwrap(),
         link: Link(u64::MAX - index as u64),
         precedes_loss: false,

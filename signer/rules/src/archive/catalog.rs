@@ -41,19 +41,19 @@ const LIFE: u32 = 1;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Catalog {
     /// The batches from the oldest to the newest, each with the number of its tags.
-    batches: Vec<(Place, usize)>,
+    batches: Vec<(BatchLocation, usize)>,
     tags: Vec<u32>,
     /// The memory that counts against the quota of notes.
     bytes: u64,
 }
 
 impl Catalog {
-    pub fn places(&self) -> impl Iterator<Item = Place> {
+    pub fn places(&self) -> impl Iterator<Item = BatchLocation> {
         self.batches.iter().map(|(place, _)| *place)
     }
 
     /// Continues after a loss of records, with the batches that still exist.
-    pub fn lose(&mut self, exists: impl Fn(&Place) -> bool) {
+    pub fn lose(&mut self, exists: impl Fn(&BatchLocation) -> bool) {
         self.retain(exists);
         self.batches.iter_mut().for_each(|(place, _)| place.precedes_loss = true);
         self.count_bytes();
@@ -75,7 +75,7 @@ impl Catalog {
         }
     }
 
-    fn retain(&mut self, keep: impl Fn(&Place) -> bool) {
+    fn retain(&mut self, keep: impl Fn(&BatchLocation) -> bool) {
         let mut kept = Self::default();
         let mut start: usize = 0;
         for (place, count) in &self.batches {
@@ -101,7 +101,7 @@ impl Catalog {
 
 /// Says where the archive has a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct BatchLocation {
     /// All its entries expire by the end of this day.
     pub last_day: u32,
     pub link: Link,
@@ -109,7 +109,7 @@ pub struct Place {
     pub precedes_loss: bool,
 }
 
-impl Place {
+impl BatchLocation {
     pub fn section(&self, bucket: u16) -> Section {
         section(bucket, self.last_day)
     }
@@ -229,7 +229,7 @@ fn last_day(today: u64, until_ms: u64) -> u32 {
 }
 
 /// Moves the entries of a durable batch from their record into its catalog, except those that have changed meanwhile.
-pub fn moved(books: &mut dyn Books, bucket: u16, place: Place, entries: &[(Key, Entry)]) {
+pub fn moved(books: &mut dyn Books, bucket: u16, place: BatchLocation, entries: &[(Key, Entry)]) {
     // Another signer may be deleting its section.
     if u64::from(place.last_day) < books.today().day {
         return;
@@ -275,7 +275,7 @@ pub fn expired(books: &dyn Books, group: u16) -> BTreeSet<Section> {
 pub fn expire(books: &mut dyn Books, group: u16) -> BTreeSet<Section> {
     let sections = expired(books, group);
     for bucket in buckets(group) {
-        let stays = |place: &Place| !sections.contains(&place.section(bucket));
+        let stays = |place: &BatchLocation| !sections.contains(&place.section(bucket));
         let outdated = books.catalog(bucket).filter(|catalog| !catalog.places().all(|place| stays(&place)));
         if let Some(mut catalog) = outdated.cloned() {
             catalog.retain(stays);

@@ -9,7 +9,7 @@ use super::{life::Lives, totals::Totals};
 use crate::{
     Refusal,
     allowance::Spending,
-    archive::catalog::{Catalog, Entry, Key, Place},
+    archive::catalog::{BatchLocation, Catalog, Entry, Key},
     bound::{Bound, revoked::Revoked},
     chain::ChainView,
     channel::{ChannelState, Digest, FundingOutpoint},
@@ -56,7 +56,7 @@ pub trait Books {
     fn catalog(&self, record: u16) -> Option<&Catalog>;
     fn set_catalog(&mut self, record: u16, catalog: Catalog);
     /// Returns an entry of an archived batch. If the guard has yet to read that, it discards this decision and repeats it.
-    fn fetched(&self, place: Place, key: Key) -> Option<&Entry>;
+    fn fetched(&self, place: BatchLocation, key: Key) -> Option<&Entry>;
     /// Returns `None` for a guard that an earlier version has used last.
     fn totals(&self) -> Option<&Totals>;
     fn set_totals(&mut self, totals: Totals);

@@ -204,7 +204,7 @@ impl Books for Node {
     fn set_catalog(&mut self, _: u16, _: Catalog) {
         unreachable!("it has no archive")
     }
-    fn fetched(&self, _: catalog::Place, _: catalog::Key) -> Option<&catalog::Entry> {
+    fn fetched(&self, _: catalog::BatchLocation, _: catalog::Key) -> Option<&catalog::Entry> {
         unreachable!("it has no archive")
     }
     fn waiting(&self, _: u16) -> Option<&Page> {
