@@ -19,7 +19,7 @@ mod obstacle;
 mod pathfinder;
 mod payment;
 mod plan;
-mod rehearsal;
+mod probe_round;
 mod search;
 mod stored;
 mod view;
@@ -31,7 +31,7 @@ pub use self::{
     obstacle::Obstacle,
     pathfinder::{Pathfinder, Report, Step},
     payment::Time,
-    rehearsal::public_part,
+    probe_round::public_part,
     view::{Query, Wishes},
 };
 

@@ -77,14 +77,14 @@ impl Pathfinder {
     pub fn step(&mut self, id: PaymentId, query: &Query<'_>, time: Time, seed: u64) -> Step {
         let payment = self.payments.entry(id).or_default();
         payment.advance(time);
-        if let Some(wait) = payment.rehearsal.wait(time) {
+        if let Some(wait) = payment.probe_round.wait(time) {
             return Step::Wait(wait);
         }
         let found = self.route(id, query, seed);
         let payment = self.payments.entry(id).or_default();
         match found {
             Ok(route) if payment.parts().next().is_some() => Step::Send(route.paths),
-            Ok(route) => match payment.rehearsal.probes(&route.paths, query, time) {
+            Ok(route) => match payment.probe_round.probes(&route.paths, query, time) {
                 probes if probes.is_empty() => Step::Send(route.paths),
                 probes => Step::Probe(probes),
             },
@@ -112,7 +112,7 @@ impl Pathfinder {
     /// What the next leader needs to go on with a payment. It has what the payment has taught, because the stored memory
     /// is seconds behind. Empty while the payment has met no trouble.
     pub fn progress(&self, id: PaymentId) -> Vec<u8> {
-        let Some(payment) = self.payments.get(&id).filter(|it| it.failures > 0 || it.rehearsal.has_begun) else {
+        let Some(payment) = self.payments.get(&id).filter(|it| it.failures > 0 || it.probe_round.has_begun) else {
             return Vec::new();
         };
         let probe = payment.attempts.iter().find(|it| it.is_probe).map(|it| it.hash.0);
@@ -125,8 +125,8 @@ impl Pathfinder {
         let stored = postcard::from_bytes::<(u8, Payment, Excerpt, Option<[u8; 32]>)>(progress);
         if let Ok((VERSION, mut payment, excerpt, probe)) = stored {
             match probe.map(PaymentHash) {
-                Some(hash) => htlcs.extend(payment.rehearsal.open.iter().map(|path| (hash, path.clone()))),
-                None => payment.rehearsal.forget_probes(),
+                Some(hash) => htlcs.extend(payment.probe_round.open.iter().map(|path| (hash, path.clone()))),
+                None => payment.probe_round.forget_probes(),
             }
             payment.used_s = now_s;
             self.memory.merge(excerpt);
@@ -147,7 +147,7 @@ impl Pathfinder {
 
     /// Lets a payment go on without the probes that it has asked for.
     pub fn skip_probes(&mut self, id: PaymentId) {
-        self.payments.entry(id).or_default().rehearsal.give_up();
+        self.payments.entry(id).or_default().probe_round.give_up();
     }
 
     /// Notes an HTLC, and the session key of its onion unless an earlier leader has sent it.
@@ -163,7 +163,7 @@ impl Pathfinder {
             *self.in_flight.entry(link).or_default() += amount_msat;
         }
         let payment = self.payments.entry(id).or_default();
-        let is_probe = payment.rehearsal.awaits(&path);
+        let is_probe = payment.probe_round.awaits(&path);
         payment.used_s = now_s;
         payment.attempts.push(Attempt { hash, path, session_key, failure: None, is_probe });
     }
@@ -194,7 +194,7 @@ impl Pathfinder {
             // Two probes can be equal.
             let equal = payment.attempts.iter().enumerate().filter(|(_, it)| it.hash == hash && it.path == *path);
             let (at, _) = equal.min_by_key(|(_, it)| it.failure.is_none())?;
-            payment.rehearsal.ended(path, matches!(report, Report::Rejected));
+            payment.probe_round.ended(path, matches!(report, Report::Rejected));
             Some((*id, payment.attempts.remove(at)))
         });
         match &found {
@@ -290,7 +290,7 @@ impl Pathfinder {
             in_flight: &self.in_flight,
             policies: &payment.policies,
             barred: &payment.barred,
-            proven: &payment.rehearsal.proven,
+            proven: &payment.probe_round.proven,
             work: &work,
             avoided: Some(&self.avoided),
             amount_msat,
@@ -355,7 +355,7 @@ impl Pathfinder {
             lesson => lesson,
         };
         payment.was_incomplete |= failure.code == failure::MPP_TIMEOUT;
-        payment.failures += u32::from(!payment.rehearsal.awaits(path) || !matches!(lesson, Lesson::Arrived));
+        payment.failures += u32::from(!payment.probe_round.awaits(path) || !matches!(lesson, Lesson::Arrived));
         match (&lesson, link) {
             (Lesson::TooMuch, Some((link, _))) if is_public => memory.blame(*link, false, now_s),
             (Lesson::Channel { .. }, Some((link, _))) if is_public => {
@@ -365,7 +365,7 @@ impl Pathfinder {
                 }
             }
             // The payee's provider may know the channel only for the invoice's hash.
-            (Lesson::Channel { .. }, _) => payment.rehearsal.distrust(),
+            (Lesson::Channel { .. }, _) => payment.probe_round.distrust(),
             _ => {}
         }
         // The largest HTLC of a private channel is usually all that it carries, so smaller parts would only get stuck.
@@ -381,7 +381,7 @@ impl Pathfinder {
             (_, None) => memory.node_failed(node, false, now_s),
             (Lesson::TooMuch, Some((link, amount_msat))) => {
                 // A probe that is back already may have been in the channel at that moment.
-                let others_msat = self.in_flight.get(link).unwrap_or(&0) + payment.rehearsal.proven_msat(link);
+                let others_msat = self.in_flight.get(link).unwrap_or(&0) + payment.probe_round.proven_msat(link);
                 let too_much_msat = payment.too_much_msat(memory.carried_msat(link), amount_msat + others_msat);
                 memory.refused(*link, too_much_msat, now_s);
             }

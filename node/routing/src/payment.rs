@@ -14,7 +14,7 @@ use crate::{
     FastMap, Obstacle,
     failure::Failure,
     map::{Link, Policy, Tag},
-    rehearsal::Rehearsal,
+    probe_round::ProbeRound,
 };
 
 /// Of the stored form of a [`Payment`].
@@ -62,7 +62,9 @@ pub struct Payment {
     pub round: Option<u64>,
     #[serde(skip)]
     pub attempts: Vec<Attempt>,
-    pub rehearsal: Rehearsal,
+    /// Stored payments have this field under its former name.
+    #[serde(rename = "rehearsal")]
+    pub probe_round: ProbeRound,
     /// No other payment uses them, or a hop could recognise the payer by a policy that only they know (BOLT 4).
     pub policies: FastMap<Link, Vec<Policy>>,
     /// Ruled out for this round, by failures that the payee may have caused.
@@ -136,7 +138,7 @@ impl Payment {
 
     /// The channels whose balance a new round does not measure again, if they have carried a part of it.
     pub fn measured(&self) -> &[Link] {
-        if self.time.is_patient() || !self.rehearsal.has_begun { &[] } else { &self.tried }
+        if self.time.is_patient() || !self.probe_round.has_begun { &[] } else { &self.tried }
     }
 
     pub fn advance(&mut self, time: Time) {
@@ -157,7 +159,7 @@ impl Payment {
             _ if !self.attempts.is_empty() && (!self.was_incomplete || self.time.is_patient()) => true,
             // The payee is online, and a long search has found too little. One more channel rarely changes that.
             Obstacle::Offline { .. }
-                if !may_be_busy && !self.rehearsal.proven.is_empty() && self.failures > 3 * EXACT_FAILURES =>
+                if !may_be_busy && !self.probe_round.proven.is_empty() && self.failures > 3 * EXACT_FAILURES =>
             {
                 false
             }

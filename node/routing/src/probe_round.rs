@@ -14,7 +14,7 @@ use crate::{Query, Time, map::Link};
 const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize, Deserialize)]
-pub struct Rehearsal {
+pub struct ProbeRound {
     /// The parts whose probes have arrived.
     #[serde(with = "crate::stored")]
     pub proven: Vec<Path>,
@@ -31,7 +31,7 @@ pub struct Rehearsal {
     is_given_up: bool,
 }
 
-impl Rehearsal {
+impl ProbeRound {
     /// The probes that must arrive before the parts may leave.
     pub fn probes(&mut self, parts: &[Path], query: &Query<'_>, time: Time) -> Vec<Path> {
         let mut proven = std::mem::take(&mut self.proven);
