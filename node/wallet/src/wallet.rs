@@ -24,7 +24,7 @@ use crate::{
     },
     spending::{
         reservations::{ReservationError, Reservations},
-        reserve::{Purse, Reserve, Usable},
+        reserve::{Reserve, SpendableUtxos, Usable},
     },
     storage::{
         records::{Kv, Records, RecordsError},
@@ -96,7 +96,7 @@ impl Inner {
     }
 
     /// The coins that a withdrawal may use: confirmed ones, and change that nobody else can keep from confirming.
-    pub(crate) fn purse(&self, reserve: Reserve) -> Purse {
+    pub(crate) fn spendable(&self, reserve: Reserve) -> SpendableUtxos {
         let (unconfirmed, reserved) = (LazyCell::new(|| Unconfirmed::of(&self.wallet)), self.reservations.coins());
         let (mut usable, mut awaited, mut lent) = (Vec::new(), Vec::new(), Amount::ZERO);
         for coin in self.wallet.list_unspent() {
@@ -113,7 +113,7 @@ impl Inner {
                 awaited.push(plain);
             }
         }
-        Purse { awaited, ..Purse::new(usable, reserve, lent) }
+        SpendableUtxos { awaited, ..SpendableUtxos::new(usable, reserve, lent) }
     }
 
     pub(crate) fn new_address(&mut self, form: Form) -> AddressInfo {
@@ -333,7 +333,7 @@ impl Wallet {
 
     pub fn balance(&self) -> Balance {
         let inner = self.lock();
-        let spendable_sat = inner.purse(Reserve::default()).value().to_sat();
+        let spendable_sat = inner.spendable(Reserve::default()).value().to_sat();
         let mut balance = Balance { spendable_sat, ..Balance::default() };
         for coin in inner.wallet.list_unspent() {
             let is_confirmed = coin.chain_position.is_confirmed() && inner.is_mature(coin);

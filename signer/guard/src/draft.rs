@@ -24,7 +24,7 @@ use holdfast_signer_rules::{
     ledger::Ledger,
     node::NodeState,
     orders::{Kind, Order, Orders, Purpose},
-    purses::{Grants, Purses},
+    purses::{Grants, LimitUsage},
     quorum::{Page, Waiting},
     spending::{Books, life::Lives, totals::Totals},
     time,
@@ -385,14 +385,14 @@ impl Books for Draft<'_> {
         &self.records.daily_orders_sat
     }
 
-    fn purses(&self) -> Option<Purses> {
+    fn purses(&self) -> Option<LimitUsage> {
         match self.changed.get(&Name::Purses) {
             Some(Record::Purses(purses)) => Some(**purses),
             _ => self.records.purses.as_deref().copied(),
         }
     }
 
-    fn set_purses(&mut self, purses: Purses) {
+    fn set_purses(&mut self, purses: LimitUsage) {
         self.set(Record::Purses(Arc::new(purses)));
     }
 

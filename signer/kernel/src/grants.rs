@@ -2,11 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{Direction, Full, Funding, Hash, Limit, Part, Purses, World};
+use crate::{Direction, Full, Funding, Hash, Limit, LimitUsage, Part, World};
 
 /// Who pays for a grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Purse {
+pub enum PaidFrom {
     Order,
     Forwards,
     Allowance,
@@ -17,7 +17,7 @@ pub enum Purse {
 /// The money that is set aside for one hash. Its purse never changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Grant {
-    purse: Purse,
+    purse: PaidFrom,
     msat: u64,
     /// The part for which we have got something else: an arrival, or a payment by the allowance.
     repaid_msat: u64,
@@ -26,7 +26,7 @@ pub struct Grant {
 }
 
 impl Grant {
-    pub fn purse(&self) -> Purse {
+    pub fn purse(&self) -> PaidFrom {
         self.purse
     }
 
@@ -43,7 +43,7 @@ impl Grant {
     }
 }
 
-impl Purse {
+impl PaidFrom {
     fn limit(self) -> Option<Limit> {
         match self {
             Self::Forwards => Some(Limit::Forwards),
@@ -69,7 +69,7 @@ pub enum Refused<R> {
     Full(Full),
     Order(R),
     /// The hash has a grant from this other purse.
-    Taken(Purse),
+    Taken(PaidFrom),
 }
 
 /// Makes every change to grants and purses.
@@ -80,7 +80,7 @@ impl<W: World> Kernel<W> {
     pub fn raise(
         &mut self,
         hash: &Hash,
-        purse: Purse,
+        purse: PaidFrom,
         total_msat: u64,
         payer: Payer,
     ) -> Result<(), Refused<W::Refusal>> {
@@ -94,7 +94,7 @@ impl<W: World> Kernel<W> {
         }
         match (payer, purse.limit()) {
             (Payer::Purse, Some(limit)) => self.check(limit, more_msat).map_err(Refused::Full)?,
-            (Payer::Purse, None) if purse == Purse::Order => {
+            (Payer::Purse, None) if purse == PaidFrom::Order => {
                 self.0.take_from_order(hash, more_msat).map_err(Refused::Order)?;
             }
             (Payer::Upgrade, Some(_)) => {}
@@ -108,7 +108,7 @@ impl<W: World> Kernel<W> {
     pub fn lower(&mut self, hash: &Hash, total_msat: u64) {
         let Some(grant) = self.0.grant(hash) else { return };
         let next = Grant { msat: grant.msat.min(total_msat.max(self.drawn_msat(hash))), ..grant };
-        if grant.purse == Purse::Order {
+        if grant.purse == PaidFrom::Order {
             self.0.return_to_order(hash, grant.counted_msat() - next.counted_msat());
         }
         self.store(hash, next);
@@ -137,7 +137,7 @@ impl<W: World> Kernel<W> {
 
     /// Lets the allowance repay a part of a forward that no incoming HTLC will repay.
     pub fn write_off(&mut self, hash: &Hash, msat: u64) -> Result<(), Full> {
-        if let Some(grant) = self.0.grant(hash).filter(|grant| grant.purse == Purse::Forwards) {
+        if let Some(grant) = self.0.grant(hash).filter(|grant| grant.purse == PaidFrom::Forwards) {
             self.repay(hash, grant, msat, msat);
         }
         self.spend(Limit::Allowance, msat, Payer::Purse)
@@ -161,7 +161,7 @@ impl<W: World> Kernel<W> {
         let refilled_msat = match grant.purse {
             // Without an order, a thief could pay under the hash of each deposit, and the deposit would refill the
             // allowance. The order also limits the amount, so strangers' forwards cannot stop a rebalance.
-            Purse::Allowance => self.0.use_rebalance(hash, repaid_msat),
+            PaidFrom::Allowance => self.0.use_rebalance(hash, repaid_msat),
             _ => self.admit_repayment(repaid_msat),
         };
         self.repay(hash, grant, repaid_msat, refilled_msat);
@@ -173,13 +173,13 @@ impl<W: World> Kernel<W> {
         let parts = self.0.parts(hash);
         let purse = self.0.grant(hash).map(|grant| grant.purse);
         // A payer who stalls must keep the grant open. Otherwise, midnight would make room for the next one.
-        let awaits_repayment = purse.and_then(Purse::limit).is_some();
+        let awaits_repayment = purse.and_then(PaidFrom::limit).is_some();
         if parts.iter().any(|part| part.is_sending || awaits_repayment && part.is_receiving) {
             return;
         }
         self.shrink(hash, drawn_msat(&parts));
         for part in &parts {
-            let paid_msat = if purse == Some(Purse::Probe) { 0 } else { part.draw_msat() };
+            let paid_msat = if purse == Some(PaidFrom::Probe) { 0 } else { part.draw_msat() };
             self.0.book(&part.channel, hash, Direction::Outgoing, part.book.minus(paid_msat));
         }
     }
@@ -210,7 +210,7 @@ impl<W: World> Kernel<W> {
         let spent_msat = grant.counted_msat() - next.counted_msat();
         if let Some(limit) = grant.purse.limit() {
             self.change_purses(|purses| purses.spend(limit, spent_msat));
-        } else if grant.purse == Purse::Order && msat > 0 {
+        } else if grant.purse == PaidFrom::Order && msat > 0 {
             self.0.spend_order(hash, spent_msat);
         }
         self.store(hash, next);
@@ -247,7 +247,7 @@ impl<W: World> Kernel<W> {
         self.0.store_grant(hash, (grant.msat > 0).then_some(grant));
     }
 
-    fn change_purses(&mut self, change: impl FnOnce(&mut Purses)) {
+    fn change_purses(&mut self, change: impl FnOnce(&mut LimitUsage)) {
         let mut purses = self.0.purses().on(self.0.day());
         change(&mut purses);
         self.0.store_purses(purses);

@@ -3,8 +3,9 @@
 //! # The idea
 //!
 //! Money is set aside before it leaves. For example, the node wants to forward 50,000 sat. It gets a [`Grant`] of that
-//! amount for the payment's hash, from the [`Purse`] for forwards. If the forward fails, the amount returns to the purse.
-//! If the next node is paid, the amount counts until midnight, unless the incoming payment has arrived and repaid it.
+//! amount for the payment's hash, from the *purse* for forwards, which [`PaidFrom`] names. If the forward fails, the
+//! amount returns to the purse. If the next node is paid, the amount counts until midnight, unless the incoming payment
+//! has arrived and repaid it.
 //!
 //! # Why it holds
 //!
@@ -38,7 +39,7 @@ mod world;
 
 pub use self::{
     book::{Book, ROUNDING_MSAT, Sums},
-    grants::{Grant, Kernel, Payer, Purse, Refused},
-    purses::{Full, Limit, Purses},
+    grants::{Grant, Kernel, PaidFrom, Payer, Refused},
+    purses::{Full, Limit, LimitUsage},
     world::{ChannelId, Direction, Funding, Hash, Part, World},
 };

@@ -26,14 +26,14 @@ pub struct Full {
 
 /// The record of how much of each [`Limit`] is in use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub struct Purses {
+pub struct LimitUsage {
     day: u64,
     /// Both are indexed by [`Limit`]. Invented channels can exceed 64 bits together.
     granted_msat: [u128; 4],
     spent_msat: [u128; 4],
 }
 
-impl Purses {
+impl LimitUsage {
     /// Returns the record as it is on this day. Grants stay, or peers could pile up weeks of forwards before an attack.
     pub fn on(self, day: u64) -> Self {
         if day == self.day { self } else { Self { day, spent_msat: [0; 4], ..self } }

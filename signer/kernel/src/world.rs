@@ -2,7 +2,7 @@
 
 use alloc::vec::Vec;
 
-use crate::{Book, Grant, Limit, Purses, Sums};
+use crate::{Book, Grant, Limit, LimitUsage, Sums};
 
 /// A payment hash.
 pub type Hash = [u8; 32];
@@ -17,8 +17,8 @@ pub trait World {
     /// Returns the size of a limit, or `None` if there is no such limit.
     fn limit_msat(&self, limit: Limit) -> Option<u64>;
 
-    fn purses(&self) -> Purses;
-    fn store_purses(&mut self, purses: Purses);
+    fn purses(&self) -> LimitUsage;
+    fn store_purses(&mut self, purses: LimitUsage);
     fn grant(&self, hash: &Hash) -> Option<Grant>;
     fn store_grant(&mut self, hash: &Hash, grant: Option<Grant>);
 

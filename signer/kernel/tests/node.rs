@@ -1,7 +1,7 @@
 //! A node whose HTLCs are one coin each, and have one of two hashes. It has no cover rules.
 
 use holdfast_signer_kernel::{
-    Book, ChannelId, Direction, Funding, Grant, Hash, Kernel, Limit, Part, Payer, Purse, Purses, Sums, World,
+    Book, ChannelId, Direction, Funding, Grant, Hash, Kernel, Limit, LimitUsage, PaidFrom, Part, Payer, Sums, World,
 };
 
 pub const COIN: u64 = 10_000;
@@ -60,7 +60,7 @@ pub struct Node {
     /// The size of each [`Limit`], in coins.
     pub limits: [Option<u8>; 4],
     pub grants: [Option<Grant>; 2],
-    pub purses: Purses,
+    pub purses: LimitUsage,
     pub day: u64,
     /// What is left of the order for the first hash, and what it has spent, if it was carried out.
     pub order_msat: u64,
@@ -74,7 +74,7 @@ impl Node {
         Kernel(self)
     }
 
-    pub fn raise(&mut self, hash: usize, purse: Purse, coins: u8) -> bool {
+    pub fn raise(&mut self, hash: usize, purse: PaidFrom, coins: u8) -> bool {
         self.kernel().raise(&HASHES[hash], purse, msat(coins), Payer::Purse).is_ok()
     }
 
@@ -125,11 +125,11 @@ impl World for &mut Node {
         self.limits[limit as usize].map(msat)
     }
 
-    fn purses(&self) -> Purses {
+    fn purses(&self) -> LimitUsage {
         self.purses
     }
 
-    fn store_purses(&mut self, purses: Purses) {
+    fn store_purses(&mut self, purses: LimitUsage) {
         self.purses = purses;
     }
 

@@ -1,6 +1,6 @@
 //! One example for each rule, with the exact sums.
 
-use holdfast_signer_kernel::{Book, Full, Limit, Payer, Purse, Refused, Sums};
+use holdfast_signer_kernel::{Book, Full, Limit, PaidFrom, Payer, Refused, Sums};
 
 use crate::node::{COIN, Channel, HASHES, Htlcs, Node, Stage, Transaction, msat};
 
@@ -30,7 +30,7 @@ impl Node {
     }
 
     /// Five coins come in, and four are offered onwards.
-    fn forwarding(mut self, purse: Purse) -> Self {
+    fn forwarding(mut self, purse: PaidFrom) -> Self {
         assert!(self.agree(PAYER, 0, Htlcs { incoming: 5, ..NONE }) && self.raise(0, purse, 4));
         assert!(self.agree(PAYEE, 46, Htlcs { offered: 4, ..NONE }));
         self
@@ -46,13 +46,18 @@ impl Node {
 fn a_grant_must_fit_its_purse_and_the_sum_of_the_purses() {
     let mut node = node();
     assert!(
-        node.raise(0, Purse::Forwards, 9) && node.raise(0, Purse::Forwards, 9) && node.raise(0, Purse::Forwards, 2)
+        node.raise(0, PaidFrom::Forwards, 9)
+            && node.raise(0, PaidFrom::Forwards, 9)
+            && node.raise(0, PaidFrom::Forwards, 2)
     );
-    assert!(node.raise(0, Purse::Forwards, 10) && !node.raise(0, Purse::Forwards, 11));
+    assert!(node.raise(0, PaidFrom::Forwards, 10) && !node.raise(0, PaidFrom::Forwards, 11));
     let full = Full { limit: Limit::Total, limit_msat: msat(13), used_msat: msat(10), needed_msat: msat(4) };
-    assert_eq!(node.kernel().raise(&HASHES[1], Purse::Allowance, msat(4), Payer::Purse), Err(Refused::Full(full)));
-    assert!(node.raise(1, Purse::Allowance, 3));
-    assert_eq!(node.kernel().raise(&HASHES[1], Purse::Order, 1, Payer::Pass), Err(Refused::Taken(Purse::Allowance)));
+    assert_eq!(node.kernel().raise(&HASHES[1], PaidFrom::Allowance, msat(4), Payer::Purse), Err(Refused::Full(full)));
+    assert!(node.raise(1, PaidFrom::Allowance, 3));
+    assert_eq!(
+        node.kernel().raise(&HASHES[1], PaidFrom::Order, 1, Payer::Pass),
+        Err(Refused::Taken(PaidFrom::Allowance))
+    );
     assert_eq!([Limit::Forwards, Limit::Allowance, Limit::Total].map(|it| node.uses(it).0), [10, 3, 13]);
 }
 
@@ -60,13 +65,13 @@ fn a_grant_must_fit_its_purse_and_the_sum_of_the_purses() {
 fn the_htlcs_of_all_channels_must_fit_their_grant() {
     let mut node = Node { channels: vec![Channel::new(50, 2); 2], ..node() };
     assert!(!node.agree(0, 49, Htlcs { offered: 1, ..NONE }));
-    assert!(node.raise(0, Purse::Forwards, 5) && node.agree(0, 47, Htlcs { offered: 2, paid: 1, ..NONE }));
+    assert!(node.raise(0, PaidFrom::Forwards, 5) && node.agree(0, 47, Htlcs { offered: 2, paid: 1, ..NONE }));
     assert!(!node.agree(1, 47, Htlcs { offered: 3, ..NONE }) && node.agree(1, 48, Htlcs { offered: 2, ..NONE }));
 }
 
 #[test]
 fn a_draw_returns_only_when_no_commitment_has_it() {
-    let mut node = node().forwarding(Purse::Forwards);
+    let mut node = node().forwarding(PaidFrom::Forwards);
     for (side, granted) in [(0, 4), (1, 0)] {
         assert!(node.step(PAYEE, |live| live[side].1 = with(50, NONE)));
         node.kernel().lower(&HASHES[0], 0);
@@ -77,20 +82,20 @@ fn a_draw_returns_only_when_no_commitment_has_it() {
 
 #[test]
 fn midnight_clears_spending_and_no_grant() {
-    let mut node = node().forwarding(Purse::Forwards);
+    let mut node = node().forwarding(PaidFrom::Forwards);
     assert!(node.agree(PAYEE, 46, Htlcs { paid: 4, ..NONE }));
     node.day += 1;
     assert_eq!(node.uses(Limit::Forwards), (4, 0), "the payer stalls");
-    assert!(node.agree(PAYER, 0, NONE) && !node.raise(1, Purse::Forwards, 7));
+    assert!(node.agree(PAYER, 0, NONE) && !node.raise(1, PaidFrom::Forwards, 7));
     assert_eq!(node.uses(Limit::Forwards), (0, 4));
     node.day += 1;
-    assert!(node.raise(1, Purse::Forwards, 10));
+    assert!(node.raise(1, PaidFrom::Forwards, 10));
 }
 
 #[test]
 fn an_arrival_repays_a_forward_within_the_daily_limit() {
     for (limit, spent) in [(None, 0), (Some(4), 0), (Some(3), 1), (Some(0), 4)] {
-        let node = Node { limits: [Some(10), None, None, limit], ..node() }.forwarding(Purse::Forwards).completed();
+        let node = Node { limits: [Some(10), None, None, limit], ..node() }.forwarding(PaidFrom::Forwards).completed();
         assert_eq!([node.uses(Limit::Total), node.uses(Limit::Repayments)], [(0, spent), (0, 4 - spent)]);
         assert_eq!((node.receipts_msat, node.grants), (COIN, [None; 2]));
         assert_eq!([PAYER, PAYEE].map(|of| node.channels[of].book.msat() as u64), [msat(5), msat(46)]);
@@ -99,8 +104,8 @@ fn an_arrival_repays_a_forward_within_the_daily_limit() {
 
 #[test]
 fn a_repayment_leaves_with_its_part_and_covers_no_further_one() {
-    let mut node = node().forwarding(Purse::Forwards);
-    assert!(node.raise(0, Purse::Forwards, 9));
+    let mut node = node().forwarding(PaidFrom::Forwards);
+    assert!(node.raise(0, PaidFrom::Forwards, 9));
     let node = node.completed();
     assert_eq!((node.grants[0].unwrap().repaid_msat(), node.uses(Limit::Forwards)), (0, (5, 0)));
 }
@@ -109,7 +114,7 @@ fn a_repayment_leaves_with_its_part_and_covers_no_further_one() {
 fn only_an_ordered_rebalance_refills_the_allowance() {
     for (has_ordered_rebalances, spent) in [(true, 0), (false, 4)] {
         let node = Node { has_ordered_rebalances, limits: [None, Some(6), None, Some(0)], ..node() }
-            .forwarding(Purse::Allowance)
+            .forwarding(PaidFrom::Allowance)
             .completed();
         assert_eq!((node.uses(Limit::Allowance), node.receipts_msat), ((0, spent), COIN));
     }
@@ -118,8 +123,8 @@ fn only_an_ordered_rebalance_refills_the_allowance() {
 #[test]
 fn an_order_gets_back_what_has_not_left_and_waits_for_no_payer() {
     let mut node = Node { order_msat: msat(7), ..node() };
-    assert!(node.raise(0, Purse::Order, 6) && !node.raise(0, Purse::Order, 8));
-    let mut node = node.forwarding(Purse::Order);
+    assert!(node.raise(0, PaidFrom::Order, 6) && !node.raise(0, PaidFrom::Order, 8));
+    let mut node = node.forwarding(PaidFrom::Order);
     node.kernel().lower(&HASHES[0], msat(5));
     assert_eq!((node.order_msat, node.order_spent_msat), (msat(2), None));
     assert!(node.agree(PAYEE, 46, Htlcs { paid: 4, ..NONE }));
@@ -131,8 +136,8 @@ fn an_order_gets_back_what_has_not_left_and_waits_for_no_payer() {
 fn a_pass_counts_nowhere_and_an_upgrade_even_beyond_the_purse() {
     for (payer, coins) in [(Payer::Pass, 0), (Payer::Upgrade, 20)] {
         let mut node = node();
-        node.kernel().raise(&HASHES[0], Purse::Order, msat(20), payer).unwrap();
-        node.kernel().raise(&HASHES[1], Purse::Forwards, msat(20), payer).unwrap();
+        node.kernel().raise(&HASHES[0], PaidFrom::Order, msat(20), payer).unwrap();
+        node.kernel().raise(&HASHES[1], PaidFrom::Forwards, msat(20), payer).unwrap();
         node.kernel().spend(Limit::Total, msat(20), payer).unwrap();
         node.kernel().lower(&HASHES[0], 0);
         assert_eq!((node.uses(Limit::Total), node.order_msat), ((coins, coins), 0));
@@ -143,17 +148,17 @@ fn a_pass_counts_nowhere_and_an_upgrade_even_beyond_the_purse() {
 
 #[test]
 fn the_allowance_takes_over_what_a_forward_has_lost() {
-    let mut node = node().forwarding(Purse::Forwards);
+    let mut node = node().forwarding(PaidFrom::Forwards);
     assert!(node.clone().kernel().write_off(&HASHES[0], msat(7)).is_err());
     node.kernel().write_off(&HASHES[0], msat(3)).unwrap();
     assert_eq!([node.uses(Limit::Forwards), node.uses(Limit::Allowance)], [(1, 0), (0, 3)]);
     let grant = node.grants[0].unwrap();
-    assert_eq!((grant.purse(), grant.msat(), grant.repaid_msat()), (Purse::Forwards, msat(4), msat(3)));
+    assert_eq!((grant.purse(), grant.msat(), grant.repaid_msat()), (PaidFrom::Forwards, msat(4), msat(3)));
 }
 
 #[test]
 fn a_timeout_on_the_chain_counts_like_a_repayment() {
-    let mut node = Node { limits: [Some(10), None, None, Some(1)], ..node() }.forwarding(Purse::Forwards);
+    let mut node = Node { limits: [Some(10), None, None, Some(1)], ..node() }.forwarding(PaidFrom::Forwards);
     node.confirm(PAYEE, Stage::Closed, with(46, Htlcs { offered: 4, ..NONE }));
     node.kernel().lower(&HASHES[0], 0);
     assert_eq!(node.uses(Limit::Forwards), (4, 0), "a close alone returns nothing");
@@ -164,7 +169,7 @@ fn a_timeout_on_the_chain_counts_like_a_repayment() {
 
 #[test]
 fn a_timeout_leaves_the_repayment_of_another_part() {
-    let mut node = Node { limits: [Some(10), None, None, Some(0)], ..node() }.forwarding(Purse::Forwards);
+    let mut node = Node { limits: [Some(10), None, None, Some(0)], ..node() }.forwarding(PaidFrom::Forwards);
     assert!(node.agree(PAYER, 2, Htlcs { incoming: 3, settled: 2, ..NONE }));
     node.confirm(PAYEE, Stage::Closed, with(48, Htlcs { paid: 2, ..NONE }));
     assert_eq!((node.grants[0].unwrap().repaid_msat(), node.uses(Limit::Forwards)), (msat(2), (2, 2)));
@@ -190,7 +195,7 @@ fn an_arrival_needs_every_commitment_and_a_confirmed_channel() {
 #[test]
 fn a_probe_needs_no_purse_and_never_lowers_the_book() {
     let mut node = node();
-    assert!(node.raise(0, Purse::Probe, 50) && node.agree(PAYEE, 0, Htlcs { offered: 50, ..NONE }));
+    assert!(node.raise(0, PaidFrom::Probe, 50) && node.agree(PAYEE, 0, Htlcs { offered: 50, ..NONE }));
     assert!(!node.agree(PAYEE, 0, NONE));
     node.agree(PAYEE, 0, Htlcs { paid: 50, ..NONE });
     assert_eq!((node.channels[PAYEE].book, node.order_spent_msat), (Book::funded_with(msat(50)), None));

@@ -2,26 +2,31 @@
 
 use std::collections::HashSet;
 
-use holdfast_signer_kernel::Purse;
+use holdfast_signer_kernel::PaidFrom;
 
 use crate::node::{COIN, Channel, HASHES, Htlcs, Node, Stage, Transaction, msat};
 
 #[test]
 fn p4_an_order_pays_once_whichever_commitments_confirm() {
-    let ordered = Scene { purses: &[Purse::Order], ordered: 2, has_chain: true, ..NOTHING };
+    let ordered = Scene { purses: &[PaidFrom::Order], ordered: 2, has_chain: true, ..NOTHING };
     Scene { channels: &[paying(3, [2, 0], &[1, 2])], ..ordered }.holds();
     Scene { channels: &[paying(2, [2, 0], &[2]), paying(1, [1, 0], &[1, 1])], midnights: 1, ..ordered }.holds();
 }
 
 #[test]
 fn p4_an_order_pays_for_no_other_hash() {
-    Scene { channels: &[paying(3, [1, 1], &[2])], purses: &[Purse::Order, Purse::Allowance], ordered: 1, ..NOTHING }
-        .holds();
+    Scene {
+        channels: &[paying(3, [1, 1], &[2])],
+        purses: &[PaidFrom::Order, PaidFrom::Allowance],
+        ordered: 1,
+        ..NOTHING
+    }
+    .holds();
 }
 
 #[test]
 fn p4_a_probe_makes_no_room_for_a_forward() {
-    let purses = &[Purse::Probe, Purse::Forwards];
+    let purses = &[PaidFrom::Probe, PaidFrom::Forwards];
     Scene { channels: &[paying(3, [1, 1], &[2])], purses, midnights: 1, has_chain: true, ..NOTHING }.holds();
 }
 
@@ -34,15 +39,15 @@ fn p4_a_receipt_is_money_that_stays() {
 
 #[test]
 fn p4_an_arrival_counts_once() {
-    let forwards = Scene { purses: &[Purse::Forwards], repayments: 1, has_chain: true, ..NOTHING };
+    let forwards = Scene { purses: &[PaidFrom::Forwards], repayments: 1, has_chain: true, ..NOTHING };
     Scene { channels: &[Plan { ours: 2, offered: [1, 0], ..paid(3, [1, 0], &[2]) }], ..forwards }.holds();
     let channels = &[paid(1, [1, 0], &[1]), paying(3, [1, 0], &[1])];
-    Scene { channels, purses: &[Purse::Forwards, Purse::Order], ordered: 1, ..forwards }.holds();
+    Scene { channels, purses: &[PaidFrom::Forwards, PaidFrom::Order], ordered: 1, ..forwards }.holds();
 }
 
 #[test]
 fn p4_peers_cannot_pile_up_forwards_before_the_attack() {
-    for purse in [Purse::Forwards, Purse::Allowance] {
+    for purse in [PaidFrom::Forwards, PaidFrom::Allowance] {
         let channels = &[paid(2, [1, 1], &[1]), paying(3, [1, 1], &[1])];
         Scene { channels, purses: &[purse], repayments: 1, midnights: 2, begins_honestly: true, ..NOTHING }.holds();
     }
@@ -51,14 +56,14 @@ fn p4_peers_cannot_pile_up_forwards_before_the_attack() {
 #[test]
 fn p4_a_forged_funding_costs_the_repayments_of_a_day() {
     let channels = &[Plan { proof: Proof::Forged, ..paid(3, [1, 0], &[1]) }, paying(3, [1, 0], &[1, 1])];
-    Scene { channels, purses: &[Purse::Forwards], repayments: 1, ..NOTHING }.holds();
+    Scene { channels, purses: &[PaidFrom::Forwards], repayments: 1, ..NOTHING }.holds();
 }
 
 /// The purse for forwards and the allowance hold one coin each. An order and a probe have the first hash.
 #[derive(Clone, Copy)]
 struct Scene<'a> {
     channels: &'a [Plan],
-    purses: &'a [Purse],
+    purses: &'a [PaidFrom],
     ordered: u8,
     repayments: u8,
     midnights: u64,
@@ -148,7 +153,8 @@ impl Scene<'_> {
 
     /// Returns the promised loss less the real one, in coins. It reads no book, grant or purse.
     fn margin(&self, state: &State) -> i64 {
-        let purses = self.purses.iter().filter(|purse| matches!(purse, Purse::Forwards | Purse::Allowance)).count();
+        let purses =
+            self.purses.iter().filter(|purse| matches!(purse, PaidFrom::Forwards | PaidFrom::Allowance)).count();
         let is_forged = self.channels.iter().any(|plan| plan.proof == Proof::Forged);
         let daily = purses as i64 + if is_forged { self.repayments.into() } else { 0 };
         // Receipts need the real chain.
@@ -166,7 +172,7 @@ impl Scene<'_> {
     }
 
     fn has_probe(&self) -> bool {
-        self.purses.contains(&Purse::Probe)
+        self.purses.contains(&PaidFrom::Probe)
     }
 
     fn successors(&self, state: &State) -> Vec<State> {
@@ -206,7 +212,7 @@ impl Scene<'_> {
                 true
             });
             let is_honest = !state.forwarded[hash] && state.node.channels[0].htlcs(hash).all(|it| it.incoming > 0);
-            for purse in self.purses.iter().filter(|purse| **purse != Purse::Probe || (hash, coins) == (0, 0)) {
+            for purse in self.purses.iter().filter(|purse| **purse != PaidFrom::Probe || (hash, coins) == (0, 0)) {
                 add(&|next| {
                     next.forwarded[hash] = state.days == 0;
                     (state.days > 0 || is_honest) && next.node.raise(hash, *purse, coins + 1)

@@ -28,7 +28,7 @@ use super::{
 use crate::bitcoind::{Found, Rival, Sent};
 
 /// Coins that may be spent, and where their change goes.
-pub struct Purse<'a> {
+pub struct SpendableUtxos<'a> {
     rescue: &'a Rescue<'a>,
     change: ScriptBuf,
     coins: Vec<Coin>,
@@ -97,7 +97,7 @@ const MOST_UNPLANNED: usize = 50;
 /// The weight of an input that spends a coin.
 pub const INPUT: Weight = Weight::from_wu(272);
 
-impl<'a> Purse<'a> {
+impl<'a> SpendableUtxos<'a> {
     pub fn empty(rescue: &'a Rescue<'a>) -> Self {
         let change = match rescue.scope {
             Scope::Everything { .. } => wallet_address(rescue.keys, rescue.network).script_pubkey(),
@@ -278,7 +278,7 @@ impl<'a> Purse<'a> {
         usable
     }
 
-    /// Signs the inputs of the purse.
+    /// Signs the inputs that are among these UTXOs.
     pub fn sign(&self, Funded { transaction, spent, coins, .. }: &mut Funded) -> Result<(), Error> {
         let internal = |error: &dyn std::fmt::Display| Error::Internal(format!("paying a fee: {error}"));
         let mut unsigned = transaction.clone();

@@ -26,14 +26,14 @@ use super::{
     budget::Terms,
     channel::{Channel, HalfSigned},
     claims::{self, Claim, Key, OurHtlc},
-    coins::{Funded, Parent, Purse},
+    coins::{Funded, Parent, SpendableUtxos},
     round::Outcome,
 };
 use crate::bitcoind::Sent;
 
 pub(super) struct Publisher<'a> {
     pub rescue: &'a Rescue<'a>,
-    pub purse: Purse<'a>,
+    pub spendable: SpendableUtxos<'a>,
     pub is_guard_away: bool,
     /// The height of the newest block.
     pub height: u32,
@@ -69,7 +69,7 @@ impl Publisher<'_> {
             return self.send(&commitment);
         };
         let Some(mut child) = self.child(channel, newest, anchor, bid) else {
-            let why = format!("{} to pay a higher fee", self.purse.lack());
+            let why = format!("{} to pay a higher fee", self.spendable.lack());
             return Ok(match self.send(&commitment)? {
                 Outcome::Published(txid) => Outcome::Underpaid(txid, why),
                 refused => Outcome::Stuck(format!("{refused}; {why}")),
@@ -82,11 +82,11 @@ impl Publisher<'_> {
             let signature = channel.keys.sign_anchor(&channel.parameters, &child.transaction, 0)?;
             let key = &channel.parameters.holder_pubkeys.funding_pubkey;
             child.transaction.input[0].witness = build_keyed_anchor_input_witness(key, &signature);
-            self.purse.sign(child)?;
+            self.spendable.sign(child)?;
             self.rescue.bitcoind.send_both(&commitment, &child.transaction)
         })?;
         if matches!(outcome, Outcome::Published(_)) {
-            self.purse.spend(&child);
+            self.spendable.spend(&child);
         }
         Ok(outcome)
     }
@@ -121,7 +121,7 @@ impl Publisher<'_> {
             }],
             output: vec![],
         };
-        self.purse.fund(child, spent, Some(Parent::of(channel, newest)), bid)
+        self.spendable.fund(child, spent, Some(Parent::of(channel, newest)), bid)
     }
 
     /// Claims a payment in our commitment, with the transaction that the peer has signed. It pays to ourselves, after
@@ -139,13 +139,13 @@ impl Publisher<'_> {
             // The peer's signature has fixed the fee.
             return Ok(outcome(transaction.compute_txid(), publish(&mut Funded::from(transaction))?));
         }
-        let Some(mut funded) = self.purse.fund(transaction, vec![claim.output.clone()], None, bid) else {
-            return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.purse.lack())));
+        let Some(mut funded) = self.spendable.fund(transaction, vec![claim.output.clone()], None, bid) else {
+            return Ok(Outcome::Stuck(format!("not published: {} to pay the fee", self.spendable.lack())));
         };
         let terms = self.rescue.terms_of_second_level(channel, claim);
         let outcome = self.offer(funded.transaction.compute_txid(), bid, &mut funded, terms, publish)?;
         if matches!(outcome, Outcome::Published(_)) {
-            self.purse.spend(&funded);
+            self.spendable.spend(&funded);
         }
         Ok(outcome)
     }
@@ -170,7 +170,7 @@ impl Publisher<'_> {
         let checked = channel.keys.second_level(&channel.parameters, &request)?;
         self.permit(transaction, &[Request { channel, call: "sign-holder-htlc", number: Some(number.get()), step }])?;
         funded.transaction.input[0].witness = witness(channel, payment, &channel.keys.sign_second_level(&checked)?);
-        self.purse.sign(funded)?;
+        self.spendable.sign(funded)?;
         self.rescue.bitcoind.send(&funded.transaction)
     }
 

@@ -17,7 +17,7 @@ use super::{
     bid::{Bid, fee},
     channel::{Channel, HalfSigned},
     claims::{Claim, Key, OurHtlc, sweep},
-    coins::{Parent, Purse},
+    coins::{Parent, SpendableUtxos},
     highest_feerate,
     outlook::{CHILD, CLAIM, COIN, HTLC, Outlook, SWEEP, Task, Work},
     publish::Publisher,
@@ -78,7 +78,7 @@ impl Rescue<'_> {
         let mut failure = None;
         let mut publisher = Publisher {
             rescue: self,
-            purse: Purse::empty(self),
+            spendable: SpendableUtxos::empty(self),
             is_guard_away: outlook.is_guard_away,
             height: outlook.height,
         };
@@ -86,14 +86,14 @@ impl Rescue<'_> {
         if !paid.is_empty() {
             // Searching the wallet's coins takes minutes, so the other jobs came first.
             let found = match self.scope {
-                Scope::Everything { .. } => Purse::search(self, &rivals),
-                Scope::Deadlines => Purse::of_reserve(self, &outlook.reserve, &rivals),
+                Scope::Everything { .. } => SpendableUtxos::search(self, &rivals),
+                Scope::Deadlines => SpendableUtxos::of_reserve(self, &outlook.reserve, &rivals),
             };
-            let shared = found.and_then(|purse| {
-                self.hurry_holders(outlook, &purse, &mut paid, &mut met);
+            let shared = found.and_then(|spendable| {
+                self.hurry_holders(outlook, &spendable, &mut paid, &mut met);
                 let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
-                publisher.purse = purse;
-                publisher.purse.share_out(&needs)
+                publisher.spendable = spendable;
+                publisher.spendable.share_out(&needs)
             });
             failure = shared.err().or(failure);
             self.run(&paid, &mut publisher, &mut failure, &mut report)?;
@@ -103,13 +103,19 @@ impl Rescue<'_> {
     }
 
     /// A cheap transaction could hold the whole reserve. So it inherits the urgency of the jobs that wait for its change.
-    fn hurry_holders<'a>(&self, outlook: &Outlook, purse: &Purse<'_>, paid: &mut Vec<Job<'a>>, met: &mut Vec<Job<'a>>) {
+    fn hurry_holders<'a>(
+        &self,
+        outlook: &Outlook,
+        spendable: &SpendableUtxos<'_>,
+        paid: &mut Vec<Job<'a>>,
+        met: &mut Vec<Job<'a>>,
+    ) {
         let needs: Vec<_> = paid.iter().map(|job| job.need(self, outlook)).collect();
-        let Some(short) = purse.shortfall(&needs) else { return };
+        let Some(short) = spendable.shortfall(&needs) else { return };
         let mut holders = vec![];
         for (at, job) in paid.iter_mut().chain(met.iter_mut()).enumerate() {
             let Some(rival) = job.bid.rival.filter(|_| !short.needs.contains(&at)) else { continue };
-            let (held, left) = (purse.held_by(rival.txid), job.bid.left.unwrap_or(u32::MAX).min(short.left));
+            let (held, left) = (spendable.held_by(rival.txid), job.bid.left.unwrap_or(u32::MAX).min(short.left));
             let bid = Bid { left: Some(left), worth: job.bid.worth.max(held.min(short.worth * 2)), ..job.bid };
             if let Some(change) = held.checked_sub(bid.fee(job.weight(self) + COIN)) {
                 holders.push((change, bid, job));
@@ -137,7 +143,7 @@ impl Rescue<'_> {
     ) -> Result<(), Error> {
         let mut replaced = HashSet::new();
         for (turn, Job { tasks, kind, bid }) in jobs.iter().enumerate() {
-            publisher.purse.turn = turn;
+            publisher.spendable.turn = turn;
             let bid = &Bid { rival: bid.rival.filter(|rival| !replaced.contains(&rival.txid)), ..*bid };
             let mut publish = |bid: &Bid| match kind {
                 Kind::Close(channel, newest) => publisher.close(channel, newest, bid),

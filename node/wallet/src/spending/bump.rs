@@ -17,7 +17,7 @@ use bitcoin::{Amount, FeeRate, OutPoint, Psbt, ScriptBuf, Transaction, TxIn, TxO
 
 use crate::{
     spending::{
-        reserve::{Purse, Reserve, Usable, sum},
+        reserve::{Reserve, SpendableUtxos, Usable, sum},
         selection::{DUST, Draft, input_fee, input_weight, too_little},
         spend::{assemble, build, not_held},
     },
@@ -71,15 +71,15 @@ impl Wallet {
         drains: Option<&ScriptBuf>,
     ) -> Result<Bump, WalletError> {
         let mut inner = self.lock();
-        let purse = purse(&inner, reserve);
+        let spendable = spendable(&inner, reserve);
         if replaceable {
             let stuck = Stuck::of(&inner, &[txid])?;
             let draft = Draft { rest_to: drains, ..Draft::new(stuck.raised(&inner, feerate)?) };
-            return self.replace(&mut inner, &purse, &stuck, draft).map(Bump::Replacement);
+            return self.replace(&mut inner, &spendable, &stuck, draft).map(Bump::Replacement);
         }
         let stuck = stuck(&inner, txid)?;
-        let psbt = child(&mut inner, &purse, &stuck, feerate)?;
-        self.promise(&mut inner, &purse, psbt).map(Bump::Child)
+        let psbt = child(&mut inner, &spendable, &stuck, feerate)?;
+        self.promise(&mut inner, &spendable, psbt).map(Bump::Child)
     }
 
     /// Lists this transaction and all connected ones that one replacement can merge with it, parents first.
@@ -103,17 +103,23 @@ impl Wallet {
         drains: Option<&ScriptBuf>,
     ) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
-        let purse = purse(&inner, reserve);
+        let spendable = spendable(&inner, reserve);
         let stuck = Stuck::of(&inner, chain)?;
         let feerate = stuck.raised(&inner, feerate)?.max(above(stuck.rival_rate.max(outbid.feerate)));
         let draft = Draft { rest_to: drains, outbids: Some(stuck.fees + outbid.fees), ..Draft::new(feerate) };
-        self.replace(&mut inner, &purse, &stuck, draft)
+        self.replace(&mut inner, &spendable, &stuck, draft)
     }
 
     /// Also promises the originals' change to the replacement, so that nothing is built on them meanwhile.
-    fn replace(&self, inner: &mut Inner, purse: &Purse, stuck: &Stuck, draft: Draft<'_>) -> Result<Psbt, WalletError> {
-        let psbt = replacement(inner, purse, stuck, draft)?;
-        let psbt = self.promise(inner, purse, psbt)?;
+    fn replace(
+        &self,
+        inner: &mut Inner,
+        spendable: &SpendableUtxos,
+        stuck: &Stuck,
+        draft: Draft<'_>,
+    ) -> Result<Psbt, WalletError> {
+        let psbt = replacement(inner, spendable, stuck, draft)?;
+        let psbt = self.promise(inner, spendable, psbt)?;
         stuck.change.iter().for_each(|(coin, _)| inner.wallet.lock_outpoint(*coin));
         self.record(inner);
         Ok(psbt)
@@ -210,8 +216,8 @@ fn above(rate: FeeRate) -> FeeRate {
 }
 
 /// The fee may come out of the reserve's unconfirmed part: confirming that sooner is what the reserve needs.
-fn purse(inner: &Inner, reserve: Reserve) -> Purse {
-    inner.purse(Reserve { total: Amount::ZERO, ..reserve })
+fn spendable(inner: &Inner, reserve: Reserve) -> SpendableUtxos {
+    inner.spendable(Reserve { total: Amount::ZERO, ..reserve })
 }
 
 fn outputs(txid: Txid, tx: &Transaction) -> impl Iterator<Item = (OutPoint, &TxOut)> {
@@ -229,14 +235,19 @@ fn stuck(inner: &Inner, txid: Txid) -> Result<Transaction, WalletError> {
 }
 
 /// `terms` has the fee, and the script that received everything, if one did.
-fn replacement(inner: &mut Inner, purse: &Purse, stuck: &Stuck, terms: Draft<'_>) -> Result<Psbt, WalletError> {
+fn replacement(
+    inner: &mut Inner,
+    spendable: &SpendableUtxos,
+    stuck: &Stuck,
+    terms: Draft<'_>,
+) -> Result<Psbt, WalletError> {
     let drains = terms.rest_to;
     // The largest change pays the fee. A smaller one is usually the reserve.
     let mut change: Vec<&TxOut> = stuck.change.iter().map(|(_, output)| output).collect();
     let pays_fee = drains.or_else(|| change.pop().map(|output| &output.script_pubkey));
     // A payee who receives everything would receive a further coin too.
     let keeps_rest = drains.is_none_or(|script| inner.wallet.is_change(script));
-    let mut further = further_coins(purse, terms.feerate);
+    let mut further = further_coins(spendable, terms.feerate);
     let mut coins = stuck.coins.clone();
     loop {
         let others = stuck.payments.iter().chain(change.iter().copied());
@@ -261,7 +272,12 @@ fn replacement(inner: &mut Inner, purse: &Purse, stuck: &Stuck, terms: Draft<'_>
     }
 }
 
-fn child(inner: &mut Inner, purse: &Purse, stuck: &Transaction, feerate: FeeRate) -> Result<Psbt, WalletError> {
+fn child(
+    inner: &mut Inner,
+    spendable: &SpendableUtxos,
+    stuck: &Transaction,
+    feerate: FeeRate,
+) -> Result<Psbt, WalletError> {
     let txid = stuck.compute_txid();
     let refuse = |why: &str| WalletError::Bump(txid, why.to_owned());
     let own = inner.wallet.list_unspent().filter(|coin| coin.outpoint.txid == txid && !inner.is_taken(coin.outpoint));
@@ -279,7 +295,7 @@ fn child(inner: &mut Inner, purse: &Purse, stuck: &Transaction, feerate: FeeRate
         shortfall + feerate * (CHILD + coins.iter().map(|coin| input_weight(coin.form)).sum::<Weight>())
     };
     let mut coins = vec![Usable::new(own.outpoint, &own.txout)];
-    let mut further = further_coins(purse, feerate);
+    let mut further = further_coins(spendable, feerate);
     while sum(&coins) < fee(&coins) + DUST {
         let largest = further.pop().ok_or_else(|| too_little(fee(&coins) + DUST, sum(&coins)))?;
         coins.push(largest);
@@ -291,8 +307,8 @@ fn child(inner: &mut Inner, purse: &Purse, stuck: &Transaction, feerate: FeeRate
 
 /// Returns the coins that a bump may add for its fee, smallest first. None of them would lose half of its value. They are
 /// confirmed, because Bitcoin Core before 31 lets a replacement add no others.
-fn further_coins(purse: &Purse, feerate: FeeRate) -> Vec<Usable> {
-    let mut coins = not_held(purse);
+fn further_coins(spendable: &SpendableUtxos, feerate: FeeRate) -> Vec<Usable> {
+    let mut coins = not_held(spendable);
     coins.retain(|coin| coin.is_confirmed() && coin.value / 2 > input_fee(feerate));
     coins
 }

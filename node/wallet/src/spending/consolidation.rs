@@ -25,10 +25,10 @@ impl Wallet {
         reserve: Reserve,
     ) -> Result<Option<Psbt>, WalletError> {
         let mut inner = self.lock();
-        let purse = inner.purse(reserve);
-        let (set_aside, worthwhile) = (purse.set_aside(), input_fee(feerate) * 2);
-        let mut coins =
-            purse.those(|coin| coin.is_confirmed() && coin.value > worthwhile && !set_aside.contains(&coin.outpoint));
+        let spendable = inner.spendable(reserve);
+        let (set_aside, worthwhile) = (spendable.set_aside(), input_fee(feerate) * 2);
+        let mut coins = spendable
+            .those(|coin| coin.is_confirmed() && coin.value > worthwhile && !set_aside.contains(&coin.outpoint));
         coins.truncate(coins.len().saturating_sub(spared).min(most));
         if coins.len() < least {
             return Ok(None);
@@ -41,7 +41,7 @@ impl Wallet {
         let plan = Draft::new(feerate).with(coins.into_iter().take_while(fits).collect())?;
         let height = inner.wallet.latest_checkpoint().height();
         let psbt = build(&mut inner, &plan, height)?;
-        self.promise(&mut inner, &purse, psbt).map(Some)
+        self.promise(&mut inner, &spendable, psbt).map(Some)
     }
 }
 

@@ -39,7 +39,7 @@ impl Wallet {
         let is_taken = |coin: OutPoint| inner.wallet.is_outpoint_locked(coin) || lent.contains(&coin);
         let promised = inner.wallet.list_unspent().filter(|coin| is_taken(coin.outpoint));
         let promised: Amount = promised.map(|coin| coin.txout.value).sum();
-        missing.is_some_and(|missing| missing < promised + sum(&inner.purse(Reserve::default()).awaited))
+        missing.is_some_and(|missing| missing < promised + sum(&inner.spendable(Reserve::default()).awaited))
     }
 }
 
@@ -64,7 +64,7 @@ impl Usable {
 }
 
 /// The coins that the wallet may spend, and the reserve that they must cover.
-pub(crate) struct Purse {
+pub(crate) struct SpendableUtxos {
     /// Sorted by value and outpoint.
     pub coins: Vec<Usable>,
     pub reserve: Reserve,
@@ -72,7 +72,7 @@ pub(crate) struct Purse {
     pub awaited: Vec<Usable>,
 }
 
-impl Purse {
+impl SpendableUtxos {
     /// `lent` is the value of the coins that pay for claims already. It counts towards the reserve.
     pub(crate) fn new(coins: Vec<Usable>, reserve: Reserve, lent: Amount) -> Self {
         let rest = |amount: Amount| amount.checked_sub(lent).unwrap_or(Amount::ZERO);

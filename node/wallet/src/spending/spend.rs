@@ -31,7 +31,7 @@ use bitcoin::{
 use crate::{
     addresses::scripts::Form,
     spending::{
-        reserve::{Purse, Reserve, Usable, sum},
+        reserve::{Reserve, SpendableUtxos, Usable, sum},
         selection::{Draft, Plan, input_fee},
         signing::describe,
     },
@@ -114,10 +114,10 @@ impl Wallet {
     /// change goes to a placeholder.
     pub fn preview(&self, spend: &Spend) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
-        let purse = purse_for(&inner, spend);
-        quote(&inner, &purse, spend).map_err(|refusal| blame_change(&inner, spend, refusal))?;
+        let spendable = spendable_for(&inner, spend);
+        quote(&inner, &spendable, spend).map_err(|refusal| blame_change(&inner, spend, refusal))?;
         let payments = spend.pays.payments();
-        let plan = plan(&inner, &purse, spend, &payments)?;
+        let plan = plan(&inner, &spendable, spend, &payments)?;
         let outputs = outputs(&plan, || ScriptBuf::new_p2wpkh(&WPubkeyHash::all_zeros()));
         assemble(&mut inner, &Vec::from_iter(outpoints(&plan.coins)), outputs, spend.height)
     }
@@ -146,18 +146,18 @@ impl Wallet {
     /// The fee that [`Wallet::build_spend`] would pay. Promises no coins, not even for a moment.
     pub fn quote(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let inner = self.lock();
-        quote(&inner, &purse_for(&inner, spend), spend)
+        quote(&inner, &spendable_for(&inner, spend), spend)
     }
 
     /// Like [`Wallet::quote`], but looks past a division that has not begun. Only a refused withdrawal begins one, so a
     /// caller who waited for a quote first would wait forever.
     pub fn quote_withdrawal(&self, spend: &Spend) -> Result<Amount, WalletError> {
         let inner = self.lock();
-        let purse = purse_for(&inner, spend);
-        match quote(&inner, &purse, spend) {
-            Err(WalletError::ReserveUnconfirmed { .. }) if spend.coins.is_empty() && needs_division(&purse) => {
-                let rest = division(&purse, spend.feerate)?.rest;
-                let mut coins = not_held(&purse);
+        let spendable = spendable_for(&inner, spend);
+        match quote(&inner, &spendable, spend) {
+            Err(WalletError::ReserveUnconfirmed { .. }) if spend.coins.is_empty() && needs_division(&spendable) => {
+                let rest = division(&spendable, spend.feerate)?.rest;
+                let mut coins = not_held(&spendable);
                 coins.extend(rest.map(|value| Usable {
                     outpoint: OutPoint::null(),
                     value,
@@ -165,7 +165,7 @@ impl Wallet {
                     cluster: 0,
                 }));
                 coins.sort_by_key(|coin| (coin.value, coin.outpoint));
-                quote(&inner, &Purse::new(coins, Reserve::default(), Amount::ZERO), spend)
+                quote(&inner, &SpendableUtxos::new(coins, Reserve::default(), Amount::ZERO), spend)
             }
             quoted => quoted,
         }
@@ -174,11 +174,12 @@ impl Wallet {
     /// Builds an unsigned transaction, and promises its coins to it until it is broadcast or you call [`Wallet::release`].
     pub fn build_spend(&self, spend: &Spend) -> Result<Psbt, WalletError> {
         let mut inner = self.lock();
-        let purse = purse_for(&inner, spend);
+        let spendable = spendable_for(&inner, spend);
         let payments = spend.pays.payments();
-        let plan = plan(&inner, &purse, spend, &payments).map_err(|refusal| blame_change(&inner, spend, refusal))?;
+        let plan =
+            plan(&inner, &spendable, spend, &payments).map_err(|refusal| blame_change(&inner, spend, refusal))?;
         let psbt = build(&mut inner, &plan, spend.height)?;
-        self.promise(&mut inner, &purse, psbt).map_err(|refusal| blame_change(&inner, spend, refusal))
+        self.promise(&mut inner, &spendable, psbt).map_err(|refusal| blame_change(&inner, spend, refusal))
     }
 
     /// The unconfirmed coins that depend on a payment to somebody else, unless that payment `is_funding`.
@@ -201,22 +202,28 @@ impl Wallet {
     /// Returns `None` if the wallet needs none.
     pub fn build_division(&self, reserve: Reserve, feerate: FeeRate, height: u32) -> Result<Option<Psbt>, WalletError> {
         let mut inner = self.lock();
-        let purse = inner.purse(reserve);
-        if !needs_division(&purse) {
+        let spendable = inner.spendable(reserve);
+        if !needs_division(&spendable) {
             return Ok(None);
         }
-        let psbt = build(&mut inner, &division(&purse, feerate)?, height)?;
+        let psbt = build(&mut inner, &division(&spendable, feerate)?, height)?;
         // This is the one transaction that may take the last confirmed coins.
-        self.promise(&mut inner, &Purse::new(purse.coins, Reserve::default(), Amount::ZERO), psbt).map(Some)
+        self.promise(&mut inner, &SpendableUtxos::new(spendable.coins, Reserve::default(), Amount::ZERO), psbt)
+            .map(Some)
     }
 
     /// Promises the coins to a transaction, if it leaves the reserve.
-    pub(crate) fn promise(&self, inner: &mut Inner, purse: &Purse, psbt: Psbt) -> Result<Psbt, WalletError> {
+    pub(crate) fn promise(
+        &self,
+        inner: &mut Inner,
+        spendable: &SpendableUtxos,
+        psbt: Psbt,
+    ) -> Result<Psbt, WalletError> {
         let tx = &psbt.unsigned_tx;
         let mut coins = spent(tx);
-        let kept = purse.keeps(&coins, returned(inner, &tx.output));
+        let kept = spendable.keeps(&coins, returned(inner, &tx.output));
         // A replacement also has the inputs of the original, which are spent already.
-        coins.retain(|coin| inner.wallet.get_utxo(*coin).is_some_and(|coin| purse.has(coin)));
+        coins.retain(|coin| inner.wallet.get_utxo(*coin).is_some_and(|coin| spendable.has(coin)));
         match kept {
             Ok(()) => coins.into_iter().for_each(|coin| inner.wallet.lock_outpoint(coin)),
             Err(_) => inner.free_addresses(tx),
@@ -231,12 +238,12 @@ impl Wallet {
     }
 }
 
-fn purse_for(inner: &Inner, spend: &Spend) -> Purse {
-    let mut purse = whole_purse(inner, spend);
+fn spendable_for(inner: &Inner, spend: &Spend) -> SpendableUtxos {
+    let mut spendable = whole_spendable(inner, spend);
     if let Pays::Funding { awaited, .. } = &spend.pays {
-        purse.awaited.extend(purse.coins.extract_if(.., |coin| awaited.contains(&coin.outpoint)));
+        spendable.awaited.extend(spendable.coins.extract_if(.., |coin| awaited.contains(&coin.outpoint)));
     }
-    purse
+    spendable
 }
 
 /// Tells a funding to wait for a block, if it lacks only the change that it awaits.
@@ -246,55 +253,61 @@ fn blame_change(inner: &Inner, spend: &Spend, refusal: WalletError) -> WalletErr
     if !awaits || matches!(refusal, WalletError::ReserveUnconfirmed { .. } | WalletError::Wasteful { .. }) {
         return refusal;
     }
-    match quote(inner, &whole_purse(inner, spend), spend) {
+    match quote(inner, &whole_spendable(inner, spend), spend) {
         Ok(_) | Err(WalletError::ReserveUnconfirmed { .. }) => WalletError::WithdrawalChange,
         Err(lasting) => lasting,
     }
 }
 
-fn whole_purse(inner: &Inner, spend: &Spend) -> Purse {
-    let mut purse = inner.purse(spend.reserve);
-    purse.coins.retain(|coin| !spend.without.contains(&coin.outpoint));
-    purse
+fn whole_spendable(inner: &Inner, spend: &Spend) -> SpendableUtxos {
+    let mut spendable = inner.spendable(spend.reserve);
+    spendable.coins.retain(|coin| !spend.without.contains(&coin.outpoint));
+    spendable
 }
 
-fn quote(inner: &Inner, purse: &Purse, spend: &Spend) -> Result<Amount, WalletError> {
+fn quote(inner: &Inner, spendable: &SpendableUtxos, spend: &Spend) -> Result<Amount, WalletError> {
     let payments = spend.pays.payments();
-    let Plan { draft, coins, rest, fee, .. } = plan(inner, purse, spend, &payments)?;
+    let Plan { draft, coins, rest, fee, .. } = plan(inner, spendable, spend, &payments)?;
     let change = rest.filter(|_| draft.rest_to.is_none_or(|script| inner.wallet.is_mine(script)));
     let own: Amount = change.into_iter().chain(draft.kept).sum();
-    purse.keeps(&outpoints(&coins), own + returned(inner, &payments)).map(|()| fee)
+    spendable.keeps(&outpoints(&coins), own + returned(inner, &payments)).map(|()| fee)
 }
 
-fn needs_division(purse: &Purse) -> bool {
-    purse.holds_too_much() && !purse.has_a_fitting_coin()
+fn needs_division(spendable: &SpendableUtxos) -> bool {
+    spendable.holds_too_much() && !spendable.has_a_fitting_coin()
 }
 
-fn division(purse: &Purse, feerate: FeeRate) -> Result<Plan<'static>, WalletError> {
-    Draft { kept: Some(purse.reserve.total), ..Draft::new(feerate) }.with(purse.held())
+fn division(spendable: &SpendableUtxos, feerate: FeeRate) -> Result<Plan<'static>, WalletError> {
+    Draft { kept: Some(spendable.reserve.total), ..Draft::new(feerate) }.with(spendable.held())
 }
 
-fn plan<'a>(inner: &Inner, purse: &Purse, spend: &'a Spend, payments: &'a [TxOut]) -> Result<Plan<'a>, WalletError> {
-    check_coins(inner, purse, &spend.coins)?;
+fn plan<'a>(
+    inner: &Inner,
+    spendable: &SpendableUtxos,
+    spend: &'a Spend,
+    payments: &'a [TxOut],
+) -> Result<Plan<'a>, WalletError> {
+    check_coins(inner, spendable, &spend.coins)?;
     let named: BTreeSet<&OutPoint> = spend.coins.iter().collect();
-    let named = (!named.is_empty()).then(|| purse.those(|coin| named.contains(&coin.outpoint)));
+    let named = (!named.is_empty()).then(|| spendable.those(|coin| named.contains(&coin.outpoint)));
     let draft = Draft { payments, ..Draft::new(spend.feerate) };
     match &spend.pays {
-        Pays::Everything(script) => drain(purse, Draft { rest_to: Some(script), ..draft }, named),
-        Pays::Amount(..) | Pays::Several(_) => pay(purse, draft, named),
+        Pays::Everything(script) => drain(spendable, Draft { rest_to: Some(script), ..draft }, named),
+        Pays::Amount(..) | Pays::Several(_) => pay(spendable, draft, named),
         Pays::Funding { .. } => {
             let with_change = Draft { kept: Some(SMALLEST_OUTPUT), ..draft };
             let plan = match named {
                 Some(coins) => with_change.with(coins)?,
-                None => select(purse, with_change, EXTRA_COINS_OF_FUNDING)?,
+                None => select(spendable, with_change, EXTRA_COINS_OF_FUNDING)?,
             };
-            pay(purse, draft, Some(plan.coins))
+            pay(spendable, draft, Some(plan.coins))
         }
     }
 }
 
-fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), WalletError> {
-    if let Some(coin) = coins.iter().find(|coin| !inner.wallet.get_utxo(**coin).is_some_and(|coin| purse.has(coin))) {
+fn check_coins(inner: &Inner, spendable: &SpendableUtxos, coins: &[OutPoint]) -> Result<(), WalletError> {
+    if let Some(coin) = coins.iter().find(|coin| !inner.wallet.get_utxo(**coin).is_some_and(|coin| spendable.has(coin)))
+    {
         let why = match inner.wallet.get_utxo(*coin) {
             None => "is not in the wallet, or is spent",
             Some(_) if inner.wallet.is_outpoint_locked(*coin) => {
@@ -312,12 +325,12 @@ fn check_coins(inner: &Inner, purse: &Purse, coins: &[OutPoint]) -> Result<(), W
     Ok(())
 }
 
-fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
+fn pay<'a>(spendable: &SpendableUtxos, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
     let plan = match named {
         Some(coins) => draft.with(coins)?,
-        None => select(purse, draft, EXTRA_COINS)?,
+        None => select(spendable, draft, EXTRA_COINS)?,
     };
-    let Some(kept) = plan.rest.and_then(|change| purse.to_separate(&outpoints(&plan.coins), change)) else {
+    let Some(kept) = plan.rest.and_then(|change| spendable.to_separate(&outpoints(&plan.coins), change)) else {
         return Ok(plan);
     };
     // If the change does not pay for one more output, it stays whole.
@@ -325,36 +338,40 @@ fn pay<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Resul
 }
 
 /// Prefers confirmed coins, then short chains of change, then long ones. The last attempt may take the reserve's coins;
-/// [`Purse::keeps`] decides about that.
-fn select<'a>(purse: &Purse, draft: Draft<'a>, extra_coins: usize) -> Result<Plan<'a>, WalletError> {
-    let set_aside = purse.set_aside();
-    let free = |longest: usize| purse.those(|coin| coin.cluster <= longest && !set_aside.contains(&coin.outpoint));
+/// [`SpendableUtxos::keeps`] decides about that.
+fn select<'a>(spendable: &SpendableUtxos, draft: Draft<'a>, extra_coins: usize) -> Result<Plan<'a>, WalletError> {
+    let set_aside = spendable.set_aside();
+    let free = |longest: usize| spendable.those(|coin| coin.cluster <= longest && !set_aside.contains(&coin.outpoint));
     let within = |longest| draft.choose(&free(longest));
     let plan = match within(RELAYED_CLUSTER) {
         Ok(best) if best.coins.iter().all(Usable::is_confirmed) => Ok(best),
         Ok(best) => {
             Ok(within(0).ok().filter(|plan| plan.coins.len() <= best.coins.len() + extra_coins).unwrap_or(best))
         }
-        Err(_) => {
-            within(usize::MAX).or_else(|_| draft.choose(&not_held(purse))).or_else(|_| draft.choose(&purse.coins))
-        }
+        Err(_) => within(usize::MAX)
+            .or_else(|_| draft.choose(&not_held(spendable)))
+            .or_else(|_| draft.choose(&spendable.coins)),
     }?;
-    if plan.coins.len() > EXTRA_COINS + 1 { unless_waiting_pays(purse, plan, free(usize::MAX)) } else { Ok(plan) }
+    if plan.coins.len() > EXTRA_COINS + 1 { unless_waiting_pays(spendable, plan, free(usize::MAX)) } else { Ok(plan) }
 }
 
 /// Compares a plan that takes many coins with those that the next block would allow.
-fn unless_waiting_pays<'a>(purse: &Purse, plan: Plan<'a>, mut free: Vec<Usable>) -> Result<Plan<'a>, WalletError> {
+fn unless_waiting_pays<'a>(
+    spendable: &SpendableUtxos,
+    plan: Plan<'a>,
+    mut free: Vec<Usable>,
+) -> Result<Plan<'a>, WalletError> {
     let amount: Amount = plan.draft.payments.iter().map(|payment| payment.value).sum();
     let saves = |later: &Plan<'_>, coins: usize| later.coins.len() + coins < plan.coins.len();
     let pays = |later: &Plan<'_>| saves(later, EXTRA_COINS) && later.fee + amount / WASTED_PART < plan.fee;
-    if purse.holds_too_much()
-        && let Ok(with_held) = plan.draft.choose(&purse.those(Usable::is_confirmed))
+    if spendable.holds_too_much()
+        && let Ok(with_held) = plan.draft.choose(&spendable.those(Usable::is_confirmed))
         && (pays(&with_held) || saves(&with_held, COINS_FOR_A_BLOCK))
     {
         return Ok(with_held);
     }
-    if !purse.awaited.is_empty() {
-        free.extend(&purse.awaited);
+    if !spendable.awaited.is_empty() {
+        free.extend(&spendable.awaited);
         free.sort_by_key(|coin| coin.value);
         if plan.draft.choose(&free).is_ok_and(|later| pays(&later)) {
             return Err(WalletError::Wasteful { coins: plan.coins.len(), fee: plan.fee });
@@ -363,29 +380,33 @@ fn unless_waiting_pays<'a>(purse: &Purse, plan: Plan<'a>, mut free: Vec<Usable>)
     Ok(plan)
 }
 
-fn drain<'a>(purse: &Purse, draft: Draft<'a>, named: Option<Vec<Usable>>) -> Result<Plan<'a>, WalletError> {
-    let coins = named.map_or_else(|| all_but_the_reserve(purse, draft.feerate), Ok)?;
+fn drain<'a>(
+    spendable: &SpendableUtxos,
+    draft: Draft<'a>,
+    named: Option<Vec<Usable>>,
+) -> Result<Plan<'a>, WalletError> {
+    let coins = named.map_or_else(|| all_but_the_reserve(spendable, draft.feerate), Ok)?;
     let missing =
-        purse.reserve.total.checked_sub(purse.value() - sum(&coins)).filter(|missing| *missing > Amount::ZERO);
+        spendable.reserve.total.checked_sub(spendable.value() - sum(&coins)).filter(|missing| *missing > Amount::ZERO);
     Draft { kept: missing.map(|missing| missing.max(SMALLEST_OUTPUT)), ..draft }.with(coins)
 }
 
 /// Also leaves the coins that cost more than they bring.
-fn all_but_the_reserve(purse: &Purse, feerate: FeeRate) -> Result<Vec<Usable>, WalletError> {
-    let (Reserve { total, confirmed, .. }, mut coins) = (purse.reserve, not_held(purse));
-    if purse.holds_too_much() {
+fn all_but_the_reserve(spendable: &SpendableUtxos, feerate: FeeRate) -> Result<Vec<Usable>, WalletError> {
+    let (Reserve { total, confirmed, .. }, mut coins) = (spendable.reserve, not_held(spendable));
+    if spendable.holds_too_much() {
         return Err(WalletError::ReserveUnconfirmed { reserve: confirmed });
     }
-    if total > Amount::ZERO && (purse.value() <= total || coins.is_empty()) {
+    if total > Amount::ZERO && (spendable.value() <= total || coins.is_empty()) {
         return Err(WalletError::Reserve { left: Amount::ZERO, reserve: total });
     }
     coins.retain(|coin| coin.value > input_fee(feerate));
     Ok(coins)
 }
 
-pub(crate) fn not_held(purse: &Purse) -> Vec<Usable> {
-    let held = outpoints(&purse.held());
-    purse.those(|coin| !held.contains(&coin.outpoint))
+pub(crate) fn not_held(spendable: &SpendableUtxos) -> Vec<Usable> {
+    let held = outpoints(&spendable.held());
+    spendable.those(|coin| !held.contains(&coin.outpoint))
 }
 
 pub(crate) fn build(inner: &mut Inner, plan: &Plan<'_>, height: u32) -> Result<Psbt, WalletError> {

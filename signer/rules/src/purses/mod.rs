@@ -11,7 +11,7 @@ mod world;
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_signer_kernel::{Full, Refused};
-pub use holdfast_signer_kernel::{Grant, Limit, Payer, Purse, Purses};
+pub use holdfast_signer_kernel::{Grant, Limit, LimitUsage, PaidFrom, Payer};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::world::with_kernel;
@@ -47,7 +47,7 @@ impl Grants {
 }
 
 /// Returns today's use of the purses.
-pub fn today(books: &dyn Books) -> Purses {
+pub fn today(books: &dyn Books) -> LimitUsage {
     books.purses().unwrap_or_default().on(books.today().day)
 }
 
@@ -74,7 +74,7 @@ pub fn spend(books: &mut dyn Books, limit: Limit, msat: u64) -> Result<(), Full>
 pub(crate) fn raise(
     books: &mut dyn Books,
     hash: &Digest,
-    purse: Purse,
+    purse: PaidFrom,
     total_msat: u64,
     payer: Payer,
 ) -> Result<(), Refusal> {
@@ -82,7 +82,7 @@ pub(crate) fn raise(
         Ok(()) => Ok(()),
         Err(Refused::Order(refusal)) => Err(refusal),
         Err(Refused::Full(full)) => sizes::refuse(books, full),
-        Err(Refused::Taken(Purse::Forwards)) => Rule::PaymentCovered.refuse(format!(
+        Err(Refused::Taken(PaidFrom::Forwards)) => Rule::PaymentCovered.refuse(format!(
             "payment {hash:?} has the hash of an HTLC that we are forwarding: pay when that has ended"
         )),
         Err(Refused::Taken(_)) => Rule::PaymentCovered.refuse("a payment of ours has the same hash"),
@@ -102,7 +102,7 @@ pub(crate) fn hold(books: &mut dyn Books, hash: &Digest, for_ms: u64) {
 /// Returns the part of our own payment's grant that no HTLC has drawn. The rest follows as its HTLCs fail.
 pub fn release(books: &mut dyn Books, hash: &Digest) {
     // The leader also releases a payment that has failed because a forward has its hash.
-    if let Some(held) = held(books, hash).filter(|held| held.grant.purse() != Purse::Forwards) {
+    if let Some(held) = held(books, hash).filter(|held| held.grant.purse() != PaidFrom::Forwards) {
         store(books, hash, Some(Held { until_ms: None, ..held }));
         book(books, [*hash]);
     }
@@ -113,7 +113,7 @@ pub(crate) fn book(books: &mut dyn Books, hashes: impl IntoIterator<Item = Diges
     with_kernel(books, |kernel| {
         for hash in hashes {
             let held = held(kernel.0.books, &hash);
-            let is_forward = held.is_some_and(|held| held.grant.purse() == Purse::Forwards);
+            let is_forward = held.is_some_and(|held| held.grant.purse() == PaidFrom::Forwards);
             if is_forward && held.is_some_and(|held| has_queued_part(kernel.0.books, &hash, held.grant)) {
                 continue;
             }

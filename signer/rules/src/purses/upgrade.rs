@@ -1,6 +1,6 @@
 //! Gives purses to a guard of version 0.5 or earlier, while payments are in flight.
 
-use holdfast_signer_kernel::{Limit, Payer, Purse, Purses};
+use holdfast_signer_kernel::{Limit, LimitUsage, PaidFrom, Payer};
 
 use super::{book, grant, hold, in_channels, probes::is_probe, raise, with_kernel};
 use crate::{
@@ -34,7 +34,7 @@ pub fn ensure(books: &mut dyn Books) -> Result<(), Refusal> {
 }
 
 fn create_purses(books: &mut dyn Books) -> Result<(), Refusal> {
-    books.set_purses(Purses::default());
+    books.set_purses(LimitUsage::default());
     books.set_totals(Totals::today(books));
     carry_over_spending(books);
     closing::inherit(books);
@@ -58,19 +58,19 @@ pub(crate) fn inherit(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusa
     let has_come_in = books.ledgers_with(hash, &ANY).iter().any(|ledger| ledger.cover_msat(hash, 0) > 0);
     let purse = match grant(books, hash) {
         Some(grant) => grant.purse(),
-        None if is_probe(books, hash) || covered_msat == u64::MAX => Purse::Probe,
-        None if receipts::is_invoiced(books, hash) => Purse::Allowance,
+        None if is_probe(books, hash) || covered_msat == u64::MAX => PaidFrom::Probe,
+        None if receipts::is_invoiced(books, hash) => PaidFrom::Allowance,
         // Version 0.4 has also noted a forward as covered, once its money had come in.
-        None if has_come_in && ordered_msat < drawn_msat => Purse::Forwards,
-        None if ordered_msat.max(covered_msat) > 0 => Purse::Order,
-        None => Purse::Allowance,
+        None if has_come_in && ordered_msat < drawn_msat => PaidFrom::Forwards,
+        None if ordered_msat.max(covered_msat) > 0 => PaidFrom::Order,
+        None => PaidFrom::Allowance,
     };
-    if purse == Purse::Order {
+    if purse == PaidFrom::Order {
         // If its cap has no room, the next line grants all of it.
         let _ = raise(books, hash, purse, drawn_msat.min(ordered_msat), Payer::Purse);
     }
     raise(books, hash, purse, drawn_msat, Payer::Upgrade)?;
-    if purse == Purse::Order {
+    if purse == PaidFrom::Order {
         // LDK may retry the payment, so no forward may take its hash meanwhile.
         hold(books, hash, DAY_MS);
     }
@@ -84,8 +84,8 @@ pub(crate) fn grant_reserved(books: &mut dyn Books, hash: &Digest) -> Result<(),
     let purpose = Purpose::payment(hash);
     let Some(Order { kind: Kind::Allowed, left_msat, .. }) = valid_order(books, &purpose) else { return Ok(()) };
     remove(books, purpose);
-    if grant(books, hash).is_none_or(|grant| grant.purse() == Purse::Allowance) {
-        raise(books, hash, Purse::Allowance, left_msat, Payer::Upgrade)?;
+    if grant(books, hash).is_none_or(|grant| grant.purse() == PaidFrom::Allowance) {
+        raise(books, hash, PaidFrom::Allowance, left_msat, Payer::Upgrade)?;
         hold(books, hash, DAY_MS);
     }
     Ok(())

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use holdfast_signer_kernel::{
-    Book, ChannelId, Direction, Funding, Grant, Hash, Kernel, Limit, Part, Purse, Purses, World,
+    Book, ChannelId, Direction, Funding, Grant, Hash, Kernel, Limit, LimitUsage, PaidFrom, Part, World,
 };
 
 use super::{Held, held, sizes, store};
@@ -61,11 +61,11 @@ impl World for Records<'_> {
         Some(sizes::limit_msat(self.books, limit))
     }
 
-    fn purses(&self) -> Purses {
+    fn purses(&self) -> LimitUsage {
         self.books.purses().unwrap_or_default()
     }
 
-    fn store_purses(&mut self, purses: Purses) {
+    fn store_purses(&mut self, purses: LimitUsage) {
         if purses != super::today(self.books) {
             self.books.set_purses(purses);
         }
@@ -80,8 +80,8 @@ impl World for Records<'_> {
         let before = held(self.books, hash);
         store(self.books, hash, grant.map(|grant| Held { grant, until_ms: before.and_then(|held| held.until_ms) }));
         match (before.map(|held| held.grant.purse()), grant) {
-            (Some(Purse::Forwards), None) => Tally::lapsed(hash).remove(self.books),
-            (Some(Purse::Order | Purse::Allowance), None) => life::grant_ended(self.books, hash),
+            (Some(PaidFrom::Forwards), None) => Tally::lapsed(hash).remove(self.books),
+            (Some(PaidFrom::Order | PaidFrom::Allowance), None) => life::grant_ended(self.books, hash),
             _ => {}
         }
     }

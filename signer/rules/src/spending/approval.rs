@@ -14,7 +14,7 @@ use crate::{
     channel::Digest,
     orders::Purpose,
     pass::Pass,
-    purses::{self, Limit, Payer, Purse, probes},
+    purses::{self, Limit, PaidFrom, Payer, probes},
     receipts,
 };
 
@@ -136,8 +136,8 @@ fn reserve(
     invoice.map_or(Ok(()), |invoice| invoice.take_order(books, hash, msat, needed_msat))?;
     let grant = purses::grant(books, hash);
     let more_msat = msat.saturating_sub(grant.map_or(0, |grant| grant.msat()));
-    if grant.map_or(life::covers(books, hash, msat, msat - needed_msat), |grant| grant.purse() == Purse::Order) {
-        purses::raise(books, hash, Purse::Order, needed_msat, Payer::Purse)?;
+    if grant.map_or(life::covers(books, hash, msat, msat - needed_msat), |grant| grant.purse() == PaidFrom::Order) {
+        purses::raise(books, hash, PaidFrom::Order, needed_msat, Payer::Purse)?;
         purses::hold(books, hash, purses::QUEUED_MS);
         return Ok(());
     }
@@ -165,7 +165,7 @@ fn reserve(
              rules.max_daily_loss_sat",
         );
     }
-    purses::raise(books, hash, Purse::Allowance, msat, Payer::Purse)?;
+    purses::raise(books, hash, PaidFrom::Allowance, msat, Payer::Purse)?;
     purses::hold(books, hash, DAY_MS);
     Ok(())
 }

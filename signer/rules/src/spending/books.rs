@@ -16,7 +16,7 @@ use crate::{
     ledger::Ledger,
     node::NodeState,
     orders::{Order, Orders, Purpose},
-    purses::{Grants, Purses},
+    purses::{Grants, LimitUsage},
     quorum::{Page, Waiting},
 };
 
@@ -74,8 +74,8 @@ pub trait Books {
     /// The most that these operators may order in a day.
     fn daily_orders_sat(&self) -> &BTreeMap<String, u64>;
     /// Returns `None` for a guard that an earlier version has used last.
-    fn purses(&self) -> Option<Purses>;
-    fn set_purses(&mut self, purses: Purses);
+    fn purses(&self) -> Option<LimitUsage>;
+    fn set_purses(&mut self, purses: LimitUsage);
     fn grants(&self, record: u8) -> Option<&Grants>;
     fn set_grants(&mut self, record: u8, grants: Grants);
     /// The HTLCs of a channel's revoked commitments by page, from this one on.

@@ -9,7 +9,7 @@ use crate::{
     channel::Digest,
     orders::Purpose,
     pass::Pass,
-    purses::{self, Limit, Payer, Purse, sizes, with_kernel},
+    purses::{self, Limit, PaidFrom, Payer, sizes, with_kernel},
 };
 
 /// Each cost has the rule that refuses it, and its amount in millisatoshi.
@@ -23,7 +23,7 @@ pub(crate) enum Cost {
     /// No incoming HTLC will repay this part of a forward.
     Uncovered(Digest),
     /// A payment of ours needs a larger grant.
-    Grant { hash: Digest, purse: Purse, total_msat: u64 },
+    Grant { hash: Digest, purse: PaidFrom, total_msat: u64 },
 }
 
 impl Costs {
@@ -70,7 +70,7 @@ impl Costs {
             return Ok(Payer::Pass);
         }
         for (rule, cost, msat) in &self.0 {
-            if let Cost::Grant { hash, purse: Purse::Order, .. } = cost {
+            if let Cost::Grant { hash, purse: PaidFrom::Order, .. } = cost {
                 return pass.refuse(*rule, format!("payment {hash:?} exceeds its order by {}sat", msat.div_ceil(1000)));
             }
         }

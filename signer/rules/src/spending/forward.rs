@@ -33,7 +33,7 @@ use crate::{
         Account, Ledger, Listed,
         cost::{EXPIRY_DELTA, Payments},
     },
-    purses::{self, Payer, Purse, upgrade},
+    purses::{self, PaidFrom, Payer, upgrade},
     receipts,
 };
 
@@ -58,7 +58,7 @@ impl Forward {
         // Parts of a payment look alike, so only their sum tells a further part from a repeated question.
         let most_msat = offered_msat(books, hash).saturating_add(purses::incoming_msat(books, hash));
         let total_msat = granted_msat.saturating_add(self.incoming.amount_msat).min(most_msat);
-        purses::raise(books, hash, Purse::Forwards, total_msat, Payer::Purse)?;
+        purses::raise(books, hash, PaidFrom::Forwards, total_msat, Payer::Purse)?;
         purses::hold(books, hash, purses::QUEUED_MS);
         Ok(())
     }
@@ -134,7 +134,7 @@ pub(super) fn check_own_payment(books: &dyn Books, hash: &Digest) -> Result<(), 
 pub(super) struct Step<'a> {
     pub changed: &'a BTreeSet<Digest>,
     /// The payments that draw more, each with its purse.
-    pub drawing: &'a [(Digest, Purse)],
+    pub drawing: &'a [(Digest, PaidFrom)],
     /// The new outgoing HTLCs.
     pub offered: Vec<Listed>,
 }
@@ -150,7 +150,7 @@ pub(super) fn check_cover(
     let before = &books.channel(keys_id).ledger;
     let others = OtherChannels { books, keys_id };
     next.ledger.mark_strays(before, |hash| others.account(hash, before).exposed_msat() > others.repaid_msat(hash));
-    let is_forward = |hash: &&Digest| is_forward(books, hash) || step.drawing.contains(&(**hash, Purse::Forwards));
+    let is_forward = |hash: &&Digest| is_forward(books, hash) || step.drawing.contains(&(**hash, PaidFrom::Forwards));
     for hash in step.changed.iter().filter(is_forward) {
         let (rule, msat) = next.ledger.uncovered(before, hash, &step.offered, &others);
         costs.add(rule, Cost::Uncovered(*hash), msat);
@@ -169,7 +169,7 @@ pub(crate) fn lose_cover(books: &mut dyn Books, hash: &Digest) -> Result<(), Ref
 }
 
 pub(crate) fn is_forward(books: &dyn Books, hash: &Digest) -> bool {
-    purses::grant(books, hash).is_some_and(|grant| grant.purse() == Purse::Forwards)
+    purses::grant(books, hash).is_some_and(|grant| grant.purse() == PaidFrom::Forwards)
 }
 
 /// Returns the account of a payment, if one channel has this ledger.
@@ -192,8 +192,8 @@ impl Payments for OtherChannels<'_> {
 
     fn repaid_msat(&self, hash: &Digest) -> u64 {
         purses::grant(self.books, hash).map_or(0, |grant| match grant.purse() {
-            Purse::Forwards => grant.repaid_msat(),
-            Purse::Order | Purse::Allowance | Purse::Probe => grant.msat(),
+            PaidFrom::Forwards => grant.repaid_msat(),
+            PaidFrom::Order | PaidFrom::Allowance | PaidFrom::Probe => grant.msat(),
         })
     }
 

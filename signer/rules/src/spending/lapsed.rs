@@ -17,7 +17,7 @@ use crate::{
     ledger::{Part, cost::EXPIRED},
     limits::MOST_BLOCKS,
     notes::Tally,
-    purses::{self, Purse},
+    purses::{self, PaidFrom},
     receipts,
 };
 
@@ -55,7 +55,7 @@ impl Covers {
                 let fees_msat = fees_msat.saturating_sub(part.map_or(0, |part| claims_msat(books, &part)));
                 let msat = (cover_msat - left_msat).min(channel.sightings.on_chain.map_or(u64::MAX, |_| fees_msat));
                 let most_msat = *forwarded.entry(hash).or_insert_with(|| {
-                    let forward = purses::grant(books, &hash).filter(|grant| grant.purse() == Purse::Forwards);
+                    let forward = purses::grant(books, &hash).filter(|grant| grant.purse() == PaidFrom::Forwards);
                     forward.map_or(0, |grant| offered_msat(books, &hash).saturating_sub(grant.repaid_msat()))
                 });
                 let msat = msat.saturating_add(lapsed_msat(books, &hash)).min(most_msat);

@@ -16,7 +16,7 @@ use crate::{
     channel::{ChannelState, Digest, close::check_share},
     closing,
     ledger::Ledger,
-    purses::{self, Payer, Purse, probes::is_probe, upgrade, with_kernel},
+    purses::{self, PaidFrom, Payer, probes::is_probe, upgrade, with_kernel},
 };
 
 /// Stands for the channel of a request that concerns none.
@@ -103,7 +103,7 @@ fn store(
             continue;
         }
         let total_msat = with_kernel(books, |kernel| kernel.drawn_msat(&hash.0));
-        if purse == Purse::Allowance || purse == Purse::Order && life::room_msat(books, &hash) < missing_msat {
+        if purse == PaidFrom::Allowance || purse == PaidFrom::Order && life::room_msat(books, &hash) < missing_msat {
             costs.add(Rule::PaymentCovered, Cost::Grant { hash, purse, total_msat }, missing_msat);
         } else {
             purses::raise(books, &hash, purse, total_msat, Payer::Purse)?;
@@ -113,19 +113,19 @@ fn store(
 }
 
 /// Chooses who pays for a hash whose HTLCs grow to those in `next`.
-fn purse_for(books: &dyn Books, keys_id: &[u8; 32], next: &Ledger, hash: &Digest) -> Purse {
+fn purse_for(books: &dyn Books, keys_id: &[u8; 32], next: &Ledger, hash: &Digest) -> PaidFrom {
     if let Some(grant) = purses::grant(books, hash) {
         return grant.purse();
     }
     let account = forward::account(books, keys_id, next, hash);
     if is_probe(books, hash) {
-        Purse::Probe
+        PaidFrom::Probe
     } else if life::room_msat(books, hash) >= account.offered_msat() {
-        Purse::Order
+        PaidFrom::Order
     } else if account.cover_msat() > 0 {
-        Purse::Forwards
+        PaidFrom::Forwards
     } else {
-        Purse::Allowance
+        PaidFrom::Allowance
     }
 }
 

@@ -11,7 +11,7 @@ use crate::{
     notes::{Msat, Tally},
     orders::Purpose,
     preimages,
-    purses::{self, Draws, Limit, Payer, Purse, with_kernel},
+    purses::{self, Draws, Limit, PaidFrom, Payer, with_kernel},
     spending::{
         Books,
         approval::DAY_MS,
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A node with these ledgers, and a grant that it holds for a day.
-fn granted(ledgers: &[Ledger], purse: Purse, units: u64) -> Node {
+fn granted(ledgers: &[Ledger], purse: PaidFrom, units: u64) -> Node {
     let mut node = Node::without_grants(ledgers).allowing(BOOK);
     node.admit(Payee::Hash(HASH), BOOK);
     purses::raise(&mut node, &HASH, purse, units * UNIT, Payer::Purse).unwrap();
@@ -68,13 +68,13 @@ fn a_deposit_is_booked_once_and_as_a_whole() {
 #[test]
 fn a_forward_keeps_what_it_has_drawn_and_may_still_send() {
     for (incoming, outgoing, purse, grant_and_receipt) in [
-        (sketch("in p.p."), "out p.p.", Purse::Forwards, (2, 0)),
-        (sketch("in -.-."), "out -.-.", Purse::Forwards, (0, 0)),
-        (sketch("in s.s., in s.s."), "out s.s.", Purse::Forwards, (0, 0)),
+        (sketch("in p.p."), "out p.p.", PaidFrom::Forwards, (2, 0)),
+        (sketch("in -.-."), "out -.-.", PaidFrom::Forwards, (0, 0)),
+        (sketch("in s.s., in s.s."), "out s.s.", PaidFrom::Forwards, (0, 0)),
         // A part that we have claimed on the chain may still be waiting for the next peer.
-        (closed("in s..., in s..."), "out s.s.", Purse::Forwards, (3, 0)),
-        (closed("in s..., in s..., in s..."), "out s.s., out s.s., out s.s.", Purse::Forwards, (0, 0)),
-        (closed("in s..., in s..."), "out s.s.", Purse::Allowance, (2, 1)),
+        (closed("in s..., in s..."), "out s.s.", PaidFrom::Forwards, (3, 0)),
+        (closed("in s..., in s..., in s..."), "out s.s., out s.s., out s.s.", PaidFrom::Forwards, (0, 0)),
+        (closed("in s..., in s..."), "out s.s.", PaidFrom::Allowance, (2, 1)),
     ] {
         let mut node = granted(&[incoming.clone(), sketch(outgoing)], purse, 3);
         Tally::lapsed(&HASH).keep(&mut node, Msat(1), DAY_MS);
@@ -85,7 +85,7 @@ fn a_forward_keeps_what_it_has_drawn_and_may_still_send() {
 
 #[test]
 fn an_undrawn_grant_returns_when_its_first_hold_ends() {
-    let mut node = granted(&[sketch("out p.p.")], Purse::Allowance, 3);
+    let mut node = granted(&[sketch("out p.p.")], PaidFrom::Allowance, 3);
     node.day = 1;
     for (day, units) in [(30, 3), (31, 1)] {
         purses::hold(&mut node, &HASH, purses::QUEUED_MS);
@@ -96,7 +96,9 @@ fn an_undrawn_grant_returns_when_its_first_hold_ends() {
 
 #[test]
 fn the_leader_releases_only_our_own_payments() {
-    for (purse, units, ordered_units) in [(Purse::Order, 1, 9), (Purse::Allowance, 1, 10), (Purse::Forwards, 2, 10)] {
+    for (purse, units, ordered_units) in
+        [(PaidFrom::Order, 1, 9), (PaidFrom::Allowance, 1, 10), (PaidFrom::Forwards, 2, 10)]
+    {
         let mut node = granted(&[sketch("in p.p., out p.p.")], purse, 2);
         purses::release(&mut node, &HASH);
         assert_eq!((booked(&mut node).0, life::room_msat(&node, &HASH)), (units, ordered_units * UNIT), "{purse:?}");
@@ -106,9 +108,9 @@ fn the_leader_releases_only_our_own_payments() {
 #[test]
 fn an_order_learns_what_has_left_under_its_hash() {
     for (htlcs, purse, state, paid_msat) in [
-        ("out s.s. known", Purse::Order, OrderState::CarriedOut, UNIT),
-        ("out s.s. known", Purse::Allowance, OrderState::Uncertain, 0),
-        ("in s.s. known", Purse::Order, OrderState::Unpaid, 0),
+        ("out s.s. known", PaidFrom::Order, OrderState::CarriedOut, UNIT),
+        ("out s.s. known", PaidFrom::Allowance, OrderState::Uncertain, 0),
+        ("in s.s. known", PaidFrom::Order, OrderState::Unpaid, 0),
     ] {
         let mut node = granted(&[sketch(htlcs)], purse, 1);
         purses::release(&mut node, &HASH);
@@ -127,7 +129,7 @@ fn a_ledger_offers_only_pending_outgoing_htlcs() {
 
 #[test]
 fn an_order_whose_htlc_has_failed_is_unpaid() {
-    let mut node = granted(&[sketch("out p.p.")], Purse::Order, 1);
+    let mut node = granted(&[sketch("out p.p.")], PaidFrom::Order, 1);
     purses::release(&mut node, &HASH);
     node.change(0, |ledger| *ledger = opened(BOOK)).unwrap();
     assert_eq!(life::outcome::of_hash(&node, &HASH).state(), OrderState::Unpaid);
@@ -147,7 +149,7 @@ fn the_order_for_an_offer_serves_another_invoice_after_a_failure() {
 
 #[test]
 fn an_ordered_rebalance_refills_the_allowance() {
-    let mut node = granted(&[sketch("in s.s."), sketch("out s.s.")], Purse::Allowance, 1);
+    let mut node = granted(&[sketch("in s.s."), sketch("out s.s.")], PaidFrom::Allowance, 1);
     node.invoice(HASH);
     node.admit(Payee::Hash(HASH), UNIT);
     assert_eq!((booked(&mut node), node.spent_msat()), ((0, 0), 0));
@@ -156,7 +158,7 @@ fn an_ordered_rebalance_refills_the_allowance() {
 #[test]
 fn blocks_confirm_deposits_and_give_draws_back() {
     let deposit = Ledger { backed: false, ..sketch("in s.s. other") };
-    let mut node = granted(&[deposit, closed("out p...")], Purse::Forwards, 1);
+    let mut node = granted(&[deposit, closed("out p...")], PaidFrom::Forwards, 1);
     let draws = Draws::before_blocks(&mut node);
     node.ledger_mut(0).backed = true;
     node.ledger_mut(1).resolve_on_chain(OURS[0], &OUT, false);
@@ -169,7 +171,7 @@ fn blocks_confirm_deposits_and_give_draws_back() {
 fn grants_and_spending_share_the_allowance() {
     let mut node = Node::new(&[]).allowing(3 * UNIT);
     for number in [1, 2] {
-        purses::raise(&mut node, &hash(number), Purse::Allowance, UNIT, Payer::Purse).unwrap();
+        purses::raise(&mut node, &hash(number), PaidFrom::Allowance, UNIT, Payer::Purse).unwrap();
     }
     assert_eq!(node.grants(0).unwrap().count(), 2);
     for (msat, fits) in [(UNIT + 1, false), (UNIT, true), (1, false)] {

@@ -301,7 +301,8 @@ impl World {
             let claims = self.dice.roll(4) > 0;
             return self.end(of, id, claims);
         }
-        if crate::purses::grant(&self.node, &listed.hash).is_some_and(|it| it.purse() == crate::purses::Purse::Order) {
+        if crate::purses::grant(&self.node, &listed.hash).is_some_and(|it| it.purse() == crate::purses::PaidFrom::Order)
+        {
             // The signer grants no forward with the hash of a payment of ours.
             return self.end(of, id, false);
         }

@@ -17,7 +17,7 @@ use crate::{
     channel::{ChannelState, FundingOutpoint},
     node::NodeState,
     orders::{Order, Orders, Purpose},
-    purses::{self, Grants, Limit, Payer, Purse, Purses},
+    purses::{self, Grants, Limit, LimitUsage, PaidFrom, Payer},
     quorum::{Page, Waiting},
     receipts,
     spending::{
@@ -37,7 +37,7 @@ pub struct Node {
     state: Arc<NodeState>,
     pub chain: ChainView,
     notes: BTreeMap<u16, Arc<Orders>>,
-    purses: Option<Purses>,
+    purses: Option<LimitUsage>,
     grants: BTreeMap<u8, Arc<Grants>>,
     lives: BTreeMap<u16, Arc<Lives>>,
     totals: Option<Totals>,
@@ -92,7 +92,7 @@ impl Node {
 
     /// Grants a payment of ours, which no purse has to pay.
     pub fn grant(&mut self, hash: Digest, msat: u64) {
-        purses::raise(self, &hash, Purse::Order, msat, Payer::Pass).unwrap();
+        purses::raise(self, &hash, PaidFrom::Order, msat, Payer::Pass).unwrap();
         purses::hold(self, &hash, DAY_MS);
     }
 
@@ -235,10 +235,10 @@ impl Books for Node {
         static NO_CAPS: BTreeMap<String, u64> = BTreeMap::new();
         &NO_CAPS
     }
-    fn purses(&self) -> Option<Purses> {
+    fn purses(&self) -> Option<LimitUsage> {
         self.purses
     }
-    fn set_purses(&mut self, purses: Purses) {
+    fn set_purses(&mut self, purses: LimitUsage) {
         self.purses = Some(purses);
     }
     fn grants(&self, record: u8) -> Option<&Grants> {

@@ -10,7 +10,7 @@ use crate::{
     channel::{ChannelState, Funding, FundingOutpoint, Parameters},
     orders::Purpose,
     pass::Pass,
-    purses::{self, Purse, probes},
+    purses::{self, PaidFrom, probes},
     spending::{approval::DAY_MS, budget::give_pass, life::Payee, settle::settle},
 };
 
@@ -48,11 +48,11 @@ fn balance(balance_msat: u64) -> Money {
 #[test]
 fn a_new_htlc_draws_on_the_allowance_only_if_nothing_else_can_still_pay() {
     for (is_probe, ordered_msat, incoming, purse) in [
-        (true, 0, "in -.-.", Purse::Probe),
-        (false, UNIT, "in p.p.", Purse::Order),
-        (false, UNIT + 1, "in -.-.", Purse::Order),
-        (false, UNIT - 1, "in p.p.", Purse::Forwards),
-        (false, UNIT - 1, "in -.-.", Purse::Allowance),
+        (true, 0, "in -.-.", PaidFrom::Probe),
+        (false, UNIT, "in p.p.", PaidFrom::Order),
+        (false, UNIT + 1, "in -.-.", PaidFrom::Order),
+        (false, UNIT - 1, "in p.p.", PaidFrom::Forwards),
+        (false, UNIT - 1, "in -.-.", PaidFrom::Allowance),
     ] {
         let mut node = Node::without_grants(&[opened(UNIT), sketch(incoming)]).allowing(UNIT);
         match is_probe {
@@ -63,7 +63,7 @@ fn a_new_htlc_draws_on_the_allowance_only_if_nothing_else_can_still_pay() {
         let offer = |more_to_come| step(&node, more_to_come, |next| next.ledger.commit(THEIRS[1], &money));
         let grant = purses::grant(&offer(false).unwrap(), &HASH).unwrap();
         assert_eq!((grant.purse(), grant.msat()), (purse, UNIT));
-        assert_eq!(matches!(offer(true), Err(Error::Unavailable { .. })), purse == Purse::Allowance, "{purse:?}");
+        assert_eq!(matches!(offer(true), Err(Error::Unavailable { .. })), purse == PaidFrom::Allowance, "{purse:?}");
     }
 }
 

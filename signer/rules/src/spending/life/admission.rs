@@ -7,7 +7,7 @@ use crate::{
     Refusal, Rule,
     channel::Digest,
     orders::{Kind, Order, Purpose},
-    purses::{self, Purse},
+    purses::{self, PaidFrom},
     quorum, receipts,
     spending::{
         Books,
@@ -135,7 +135,7 @@ impl SignedOrder {
     fn renew(&self, books: &mut dyn Books, item: &Item, tier: Option<Total>, until_ms: u64) {
         if let Payee::Hash(hash) = &item.payee
             && !receipts::is_invoiced(books, hash)
-            && purses::grant(books, hash).is_some_and(|grant| grant.purse() == Purse::Allowance)
+            && purses::grant(books, hash).is_some_and(|grant| grant.purse() == PaidFrom::Allowance)
         {
             purses::release(books, hash);
         }

@@ -5,7 +5,7 @@ use crate::{
     Refusal, Rule,
     channel::Digest,
     orders::Purpose,
-    purses::{self, Purse},
+    purses::{self, PaidFrom},
     spending::{
         Books,
         approval::{DAY_MS, SKEW_MS},
@@ -241,7 +241,7 @@ impl OfferInvoice {
         // A signer whose clock is late accepts the invoice for up to a day longer.
         life.kept_ms = life.kept_ms.max(books.now_ms() + valid_ms + DAY_MS);
         life.store(books);
-        purses::raise(books, hash, Purse::Order, needed_msat, purses::Payer::Purse)
+        purses::raise(books, hash, PaidFrom::Order, needed_msat, purses::Payer::Purse)
     }
 }
 

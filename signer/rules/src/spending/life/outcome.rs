@@ -7,7 +7,7 @@ use super::{Item, Life, Payee, former, lightning::preimage};
 use crate::{
     channel::Digest,
     orders::Purpose,
-    purses::{self, Purse},
+    purses::{self, PaidFrom},
     spending::{Books, settle::ANY},
 };
 
@@ -76,8 +76,8 @@ pub fn granted(books: &dyn Books) -> impl Iterator<Item = Digest> {
     purses::open_grants(books).filter(|(_, grant)| is_payment(grant.purse())).map(|(hash, _)| hash)
 }
 
-pub(super) fn is_payment(purse: Purse) -> bool {
-    matches!(purse, Purse::Order | Purse::Allowance)
+pub(super) fn is_payment(purse: PaidFrom) -> bool {
+    matches!(purse, PaidFrom::Order | PaidFrom::Allowance)
 }
 
 fn bytes(digest: Option<Digest>) -> Vec<u8> {
