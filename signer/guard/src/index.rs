@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use holdfast_signer_rules::{
-    bound::quota::channel_bytes,
+    bound::memory_limit::channel_bytes,
     channel::{ChannelState, Digest, FundingOutpoint},
 };
 

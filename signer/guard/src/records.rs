@@ -10,7 +10,7 @@ use holdfast_signer_rules::{
     RulesConfig,
     allowance::Spending,
     archive::catalog::Catalog,
-    bound::{Bound, quota::revoked_bytes, revoked::Revoked},
+    bound::{Bound, memory_limit::revoked_bytes, revoked::Revoked},
     chain::ChainView,
     channel::ChannelState,
     node::NodeState,

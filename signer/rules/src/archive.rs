@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    bound::{quota, revoked},
+    bound::{memory_limit, revoked},
     ledger::Listed,
     notes::{CURRENT, Note, Stored},
     orders::{Order, Purpose},
@@ -89,7 +89,7 @@ pub fn due(books: &dyn Books, section: Section) -> Option<Batch> {
     let batch = match section {
         Section::Revoked(keys_id) => Batch::Revoked(enough(revoked::oldest(books, &keys_id), LEAST)?),
         Section::Unpaid(bucket) => {
-            Batch::Unpaid(enough(receipts::unpaid(books, bucket), quota::least_moved(books, LEAST))?)
+            Batch::Unpaid(enough(receipts::unpaid(books, bucket), memory_limit::least_moved(books, LEAST))?)
         }
         Section::Expiring { .. } => return None,
     };
@@ -97,7 +97,7 @@ pub fn due(books: &dyn Books, section: Section) -> Option<Batch> {
 }
 
 fn can_grow(books: &dyn Books) -> bool {
-    books.check_sound().is_ok() && quota::has_archive_room(books)
+    books.check_sound().is_ok() && memory_limit::has_archive_room(books)
 }
 
 fn enough<T>(entries: Vec<T>, least: usize) -> Option<Vec<T>> {

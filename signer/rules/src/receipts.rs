@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Refusal, Rule,
     archive::{self, Section},
-    bound::quota::{self, Need},
+    bound::memory_limit::{self, Need},
     bytes::Digest,
     chain::{FINAL, WORTH_CLAIMING},
     ledger::{Ledger, Listed},
@@ -132,7 +132,7 @@ fn without_room<'a>(books: &dyn Books, htlcs: impl Iterator<Item = &'a Listed>) 
         let received = Tally::received(&htlc.hash);
         let hashes = admitted.entry(received.key().bucket()).or_default();
         let others = hashes.len() as u64 - u64::from(hashes.contains(&htlc.hash));
-        let fits = |need| quota::check_note_after(books, &received, need, others).is_ok();
+        let fits = |need| memory_limit::check_note_after(books, &received, need, others).is_ok();
         let has_room = fits(Need::Unasked) && (htlc.amount_msat >= TINY_MSAT || fits(Need::Tiny))
             || is_invoiced(books, &htlc.hash) && fits(Need::Asked);
         if has_room {
@@ -165,7 +165,7 @@ pub(crate) fn record_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -
         return Rule::Order
             .refuse("a receipt for an internal payment needs an order that says so, for its exact amount");
     }
-    quota::check_note(books, &Tally::received(hash), Need::Asked)?;
+    memory_limit::check_note(books, &Tally::received(hash), Need::Asked)?;
     record(books, hash, missing_msat);
     Ok(())
 }
@@ -183,7 +183,7 @@ pub fn record(books: &mut dyn Books, hash: &Digest, msat: u64) {
     let invoice = books.order(&Purpose::income(hash)).copied().or_else(|| paid_invoice(books, hash));
     let need = invoice.map_or(Need::Arrived, |_| Need::Asked);
     // A refusal would hold the channel, so a payment beyond the quota gets no receipt.
-    if quota::check_note(books, &Tally::received(hash), need).is_err() {
+    if memory_limit::check_note(books, &Tally::received(hash), need).is_err() {
         return;
     }
     // The note of an earlier part beyond the bound must not be prolonged.
@@ -214,7 +214,7 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
         return Rule::Invoice.refuse("a smaller amount was paid under its hash before: use a new hash");
     }
     let income = Purpose::income(hash);
-    quota::check_ordered_payment(books)?;
+    memory_limit::check_ordered_payment(books)?;
     check_room(books, hash, msat)?;
     // A lasting note of income would pass for an unpaid amount.
     let until_ms = until_ms.min(LASTING_MS - 1);
@@ -233,9 +233,9 @@ pub fn expect(books: &mut dyn Books, hash: &Digest, msat: u64, until_ms: u64) ->
 
 /// Fails if the record for an invoice's notes is full.
 pub fn check_room(books: &dyn Books, hash: &Digest, msat: u64) -> Result<(), Refusal> {
-    quota::check_note(books, &Purpose::income(hash), Need::CanWait)?;
+    memory_limit::check_note(books, &Purpose::income(hash), Need::CanWait)?;
     if msat > 0 {
-        quota::check_note(books, &Tally::unpaid(hash), Need::Unpaid)?;
+        memory_limit::check_note(books, &Tally::unpaid(hash), Need::Unpaid)?;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use holdfast_proto::signer::v1;
 use tokio::{task, time};
 
 use super::signer::SignerCore;
-use crate::rules::bound::quota;
+use crate::rules::bound::memory_limit;
 
 /// Replicas ask every second, and counting the records holds the guard. So they get the last measurement.
 const EVERY: Duration = Duration::from_secs(300);
@@ -63,7 +63,7 @@ impl SignerCore {
             (used, used.saturating_add(disk.f_bavail.saturating_mul(disk.f_frsize)))
         });
         let memory = memory::resident_bytes().zip(memory::limit_bytes());
-        let records = Some((self.guard.look(|draft| quota::used_percent(draft)), 100));
+        let records = Some((self.guard.look(|draft| memory_limit::used_percent(draft)), 100));
 
         let mut growth = self.growth.lock().unwrap_or_else(PoisonError::into_inner);
         let before = growth.save();

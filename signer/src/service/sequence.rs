@@ -24,7 +24,7 @@ use crate::{
     memory::on_clean_stack,
     rules::{
         Refusal, Rule,
-        bound::quota,
+        bound::memory_limit,
         channel::{ChannelState, Step, Verdict, decide},
         node::NodeState,
         purses::upgrade,
@@ -109,7 +109,7 @@ impl<'a> Decision<'a> {
                     Err(error)
                 });
                 if let Verdict::Next(next) = verdict? {
-                    quota::check_channel(&*draft, draft.channel(keys_id), &next)?;
+                    memory_limit::check_channel(&*draft, draft.channel(keys_id), &next)?;
                     settle(draft, keys_id, *next, more_to_come)?;
                 }
             }

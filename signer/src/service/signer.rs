@@ -265,7 +265,7 @@ impl SignerCore {
             ready: self.not_ready().is_none(),
             paused: node.pause.is_some(),
             guard_sound: self.guard.unaccepted_loss().is_none(),
-            records_used_percent: self.guard.look(|draft| bound::quota::used_percent(draft)),
+            records_used_percent: self.guard.look(|draft| bound::memory_limit::used_percent(draft)),
             loss: self.loss(),
             limits: self.limits(),
             allowance: self.guard.look(|draft| Allowance::of(draft)),

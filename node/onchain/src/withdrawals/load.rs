@@ -13,7 +13,7 @@ use super::{
     origins,
     record::{Withdrawal, failure_mark},
     request::{Payees, Request},
-    state::{Facts, Fate, KeyFact, Loss, OrderFacts, Tie},
+    state::{Facts, Fate, KeyFact, Loss, OrderFacts, RequiredInput},
 };
 use crate::Onchain;
 
@@ -88,7 +88,7 @@ impl Onchain {
         }
         if let (Some(coin), Some(signed), None) = (coin, signed, facts.found) {
             let spent = self.wallet.double_spent().get(&coin.txid).map(|it| it.confirmations);
-            facts.tie = Some(Tie {
+            facts.tie = Some(RequiredInput {
                 coin,
                 signed,
                 is_in_wallet: self.wallet.sent(signed).is_some(),

@@ -132,7 +132,7 @@ fn by_order_without_loss(order: OrderFacts) -> State {
     }
 }
 
-fn by_tie(tie: &Tie) -> State {
+fn by_tie(tie: &RequiredInput) -> State {
     match tie.is_in_mempool {
         // The wallet adopts such a transaction once it has read the mempool.
         true => State::Undecided(may_be_sent(format!("the mempool has {}", tie.signed))),
@@ -207,7 +207,7 @@ pub(super) struct OrderFacts {
     pub state: OrderState,
     /// After a loss: the transaction of the wallet that has paid the order.
     pub found: Option<Txid>,
-    pub tie: Option<Tie>,
+    pub tie: Option<RequiredInput>,
 }
 
 /// An operator has accepted that the database has lost commits.
@@ -222,7 +222,7 @@ pub(super) struct Loss {
 }
 
 /// The first signature ties an order to one coin. Each other transaction for it must spend that coin, so only one confirms.
-pub(super) struct Tie {
+pub(super) struct RequiredInput {
     pub coin: OutPoint,
     /// The last transaction that the signers have signed for the order.
     pub signed: Txid,

@@ -15,7 +15,7 @@ use holdfast_signer_rules::{
         Link,
         catalog::{self, BatchLocation, Catalog},
     },
-    bound::quota,
+    bound::memory_limit,
     orders::Purpose,
     receipts::{self, Arrival},
     spending::{Books, approval::DAY_MS},
@@ -45,7 +45,7 @@ fn measure_further_invoices() {
 
     let per_round = u64::from(rate) * ROUND_SECONDS;
     let rounds: Vec<_> = (0..seconds / ROUND_SECONDS).map(|at| round(&guard, at * per_round, per_round)).collect();
-    let percent = guard.look(|draft| quota::used_percent(draft));
+    let percent = guard.look(|draft| memory_limit::used_percent(draft));
     println!("{rate} invoices a second for {seconds} s use {percent} % of max_records_mb = {records_mb}");
     let (all, longest) = (rounds.iter().sum::<Duration>(), rounds.iter().max().unwrap());
     println!("the guard has worked for {all:.1?}, and {longest:.1?} in its longest round");

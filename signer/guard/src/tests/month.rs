@@ -15,14 +15,14 @@ use holdfast_proto::{
 use holdfast_signer_rules::{
     Refusal, RulesConfig,
     archive::catalog,
-    bound::{Bound, quota},
+    bound::{Bound, memory_limit},
     channel::{Bytes, Digest},
     orders::Purpose,
     purses::upgrade,
     receipts::{self, Arrival},
     spending::{
         Books,
-        approval::{DAY_MS, Leaving},
+        approval::{DAY_MS, PlannedSpend},
         life::{self, Admitted, Ending, Item, Payee, SignedOrder, outcome},
     },
 };
@@ -89,7 +89,7 @@ fn run_month(records_mb: u32, steps_a_day: u64, per_step: u64) {
             Arrival::Ours { msat: MSAT }
         );
 
-        let percent = guard.look(|draft| quota::used_percent(draft));
+        let percent = guard.look(|draft| memory_limit::used_percent(draft));
         let size = guard.look(|draft| size(draft));
         println!("day {day}: {size} notes and batches in memory, {percent} % of the quota");
         assert!(percent <= 60, "the alert fires on day {day}");
@@ -125,7 +125,7 @@ pub(super) fn invoice(books: &mut dyn Books, hash: Digest, is_paid: bool) -> Res
 
 pub(super) fn withdraw(books: &mut dyn Books, hash: Digest, succeeds: bool) -> Result<(), Refusal> {
     order(books, hash).admit(books, Admitted::default())?;
-    Leaving::Payment { hash, msat: MSAT, spare_msat: 0, invoice: None }.approve(books)?;
+    PlannedSpend::Payment { hash, msat: MSAT, spare_msat: 0, invoice: None }.approve(books)?;
     if succeeds {
         life::spend(books, &hash, MSAT);
     }

@@ -7,7 +7,7 @@ use holdfast_signer_rules::{
     orders::{Kind, Order, Purpose},
     purses::upgrade,
     spending::{
-        approval::{DAY_MS, Leaving},
+        approval::{DAY_MS, PlannedSpend},
         budget::allowance_msat,
     },
 };
@@ -25,7 +25,7 @@ fn p9_an_upgrade_does_not_give_a_reserved_allowance_out_again() {
         books.set_order(Purpose::payment(&hash(0)), Some(reservation));
         upgrade::ensure(books)?;
         let payments =
-            [1, 2].map(|number| Leaving::Payment { hash: hash(number), msat: MSAT, spare_msat: 0, invoice: None });
+            [1, 2].map(|number| PlannedSpend::Payment { hash: hash(number), msat: MSAT, spare_msat: 0, invoice: None });
         Ok(payments.map(|payment| payment.approve(books).err().map(|refusal| refusal.rule)))
     });
     assert_eq!(refusals.unwrap(), [None, Some(Rule::PaymentCovered)]);

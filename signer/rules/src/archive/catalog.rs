@@ -17,7 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::{Link, Section};
 use crate::{
     allowance::day,
-    bound::quota,
+    bound::memory_limit,
     orders::{Order, Purpose},
     spending::{
         Books,
@@ -206,7 +206,7 @@ pub fn due(books: &dyn Books, bucket: u16) -> BTreeMap<u32, Entries> {
     let notes = books.orders(bucket).into_iter().flat_map(|orders| &orders.0);
     let notes: Vec<_> = notes.filter(|(_, note)| note.is_archivable() && note.until_ms > books.now_ms()).collect();
     let lives = archiving::due(books, bucket);
-    if lives.is_empty() && notes.len() < quota::least_moved(books, LEAST_NOTES) || !super::can_grow(books) {
+    if lives.is_empty() && notes.len() < memory_limit::least_moved(books, LEAST_NOTES) || !super::can_grow(books) {
         return batches;
     }
     let notes = notes.into_iter().map(|(key, note)| (note.until_ms, Key::Note(*key), Entry::Note(*note)));

@@ -2,11 +2,11 @@
 //!
 //! - [`penalties`]: who may sign them; [`revoked`]: the HTLCs that they need;
 //! - [`watch`]: what a defence costs; [`bids`]: what the watchtower may pay;
-//! - [`quota`]: how many records a replica may create; [`mod@report`]: the figures that operators see.
+//! - [`memory_limit`]: how many records a replica may create; [`mod@report`]: the figures that operators see.
 
 pub mod bids;
+pub mod memory_limit;
 pub mod penalties;
-pub mod quota;
 mod report;
 pub mod revoked;
 pub mod watch;

@@ -2,7 +2,7 @@
 
 use crate::{
     Refusal,
-    bound::quota::{self, Need},
+    bound::memory_limit::{self, Need},
     channel::Digest,
     notes::{Msat, Tally},
     orders::Purpose,
@@ -13,8 +13,8 @@ use crate::{
 const PROVEN: Msat = Msat(u64::MAX);
 
 pub fn record(books: &mut dyn Books, hash: &Digest) -> Result<(), Refusal> {
-    quota::check_payment(books)?;
-    quota::check_note(books, &note(hash), Need::CanWait)?;
+    memory_limit::check_payment(books)?;
+    memory_limit::check_note(books, &note(hash), Need::CanWait)?;
     note(hash).keep(books, PROVEN, DAY_MS);
     Ok(())
 }

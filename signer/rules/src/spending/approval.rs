@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     Refusal, Rule,
-    bound::quota,
+    bound::memory_limit,
     channel::Digest,
     orders::Purpose,
     pass::Pass,
@@ -63,7 +63,7 @@ pub fn check_expiry(books: &dyn Books, expires_ms: u64) -> Result<(), Refusal> {
 }
 
 /// The money that the node is about to spend.
-pub enum Leaving {
+pub enum PlannedSpend {
     /// A payment, and its invoice if it pays an offer or a refund.
     Payment {
         hash: Digest,
@@ -92,7 +92,7 @@ pub enum Leaving {
     NoOffer(Purpose),
 }
 
-impl Leaving {
+impl PlannedSpend {
     pub fn approve(&self, books: &mut dyn Books) -> Result<(), Refusal> {
         match self {
             Self::Payment { hash, msat, spare_msat, invoice } => {
@@ -127,7 +127,7 @@ fn reserve(
     invoice: Option<&OfferInvoice>,
 ) -> Result<(), Refusal> {
     check_own_payment(books, hash)?;
-    quota::check_ordered_payment(books)?;
+    memory_limit::check_ordered_payment(books)?;
     if purses::grant(books, hash).is_some() {
         // An overdue grant returns first, or asking again would keep its order for ever.
         purses::book(books, [*hash]);
@@ -146,8 +146,8 @@ fn reserve(
             "payment {hash:?} exceeds what its operator or its tier may still order today: see `holdfast signer limits show`"
         ));
     }
-    quota::check_payment(books)?;
-    quota::check_grant(books, hash)?;
+    memory_limit::check_payment(books)?;
+    memory_limit::check_grant(books, hash)?;
     check_allowance(books, more_msat).or_else(|shortfall| {
         // The next attempt to pay an offer has another hash.
         let pass = Pass { purpose: invoice.map_or(Purpose::payment(hash), |invoice| invoice.offer), msat };

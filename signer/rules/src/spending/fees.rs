@@ -13,7 +13,7 @@ use crate::{
     Refusal, Rule, RulesConfig,
     bound::{
         Bound,
-        quota::{self, Need},
+        memory_limit::{self, Need},
         watch,
     },
     notes::Tally,
@@ -130,7 +130,7 @@ fn charge_to(
         rest_msat -= part_msat;
         let total_msat = noted_msat(books, coin).saturating_add(part_msat);
         // Without the note, a replacement is charged in full.
-        if quota::check_note(books, coin, need).is_ok() {
+        if memory_limit::check_note(books, coin, need).is_ok() {
             note(books, *coin, total_msat, REPLACEABLE_MS);
         }
     }
@@ -196,7 +196,7 @@ fn remember_values(
     let need = if urgency == Urgency::Deadline { Need::ClaimedValue } else { Need::SweptValue };
     for (coin, value) in values {
         let swept = Tally::swept(coin, &txid);
-        quota::check_note(books, &swept, need)?;
+        memory_limit::check_note(books, &swept, need)?;
         // Signatures never expire, so their values must not either.
         note(books, swept, msat(*value), LASTING_MS);
     }

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     Refusal, Rule,
-    bound::quota,
+    bound::memory_limit,
     channel::{ChannelState, Digest, FundingOutpoint},
     ledger::{
         Account, Ledger, Listed,
@@ -52,7 +52,7 @@ impl Forward {
         books.check_sound()?;
         crate::old_copy::check(books)?;
         self.check(books)?;
-        quota::check_payment(books)?;
+        memory_limit::check_payment(books)?;
         let hash = &self.incoming.hash;
         let granted_msat = purses::grant(books, hash).map_or(0, |grant| grant.msat());
         // Parts of a payment look alike, so only their sum tells a further part from a repeated question.

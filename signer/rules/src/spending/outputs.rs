@@ -13,7 +13,7 @@ use crate::{
     Refusal, Rule, RulesConfig,
     bound::{
         self,
-        quota::{self, Need},
+        memory_limit::{self, Need},
     },
     channel::Admission,
     closing,
@@ -116,7 +116,7 @@ pub fn pay(
     // An order remembers its own coin, and so needs no room for a note.
     let more_msat = more_msat - onchain::pay(books, exclusion, script, more_msat);
     let Some(first) = coins.first().filter(|_| more_msat > 0) else { return Ok(()) };
-    quota::check_note(books, first, Need::Asked)?;
+    memory_limit::check_note(books, first, Need::Asked)?;
 
     let payout = Purpose::payout(script);
     let unordered_msat = more_msat - former::draw_pooled(books, &payout, more_msat);

@@ -29,7 +29,7 @@ use crate::{
         revocation::attribute,
         spending::{
             Books,
-            approval::{DAY_MS, Leaving, verify},
+            approval::{DAY_MS, PlannedSpend, verify},
             budget::{allowance_msat, give_pass, valid_order},
             life::{self, Ending, Item, OfferInvoice, SignedOrder, outcome},
             outputs::payee,
@@ -60,11 +60,11 @@ impl<'a> Call<'a> {
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
         let gave_up = matches!(what, Some(What::GiveUp(_)));
-        let leaving = what.map(|what| leaving(what, &invoice, spare_msat)).transpose()?;
-        let note = note_entry(note, leaving.as_ref())?;
-        let approval = order.as_ref().map(of_order).or_else(|| of_leaving(leaving.as_ref()?));
+        let planned = what.map(|what| planned(what, &invoice, spare_msat)).transpose()?;
+        let note = note_entry(note, planned.as_ref())?;
+        let approval = order.as_ref().map(of_order).or_else(|| of_planned(planned.as_ref()?));
         self.subject.detail = approval.map_or(Detail::None, Detail::Approval);
-        if let Some(Leaving::Payment { hash, msat, .. }) = &leaving
+        if let Some(PlannedSpend::Payment { hash, msat, .. }) = &planned
             && order.as_ref().is_none_or(|order| *msat <= order.msat)
         {
             let hash = *hash;
@@ -73,9 +73,9 @@ impl<'a> Call<'a> {
         }
         let decide = move |draft: &mut Draft<'_>| -> Result<(), Error> {
             old_copy::check(draft)?;
-            if let Some(leaving) = &leaving {
-                let is_own = matches!(leaving, Leaving::Payment { hash, .. } if life::is_rebalance(draft, hash));
-                leaving.approve(draft).or_else(|Refusal { rule, why }| match &order {
+            if let Some(planned) = &planned {
+                let is_own = matches!(planned, PlannedSpend::Payment { hash, .. } if life::is_rebalance(draft, hash));
+                planned.approve(draft).or_else(|Refusal { rule, why }| match &order {
                     Some(order) if !matches!(rule, Rule::LossBound | Rule::NoRoom) && !is_own => {
                         rule.refuse(format!("the order ({}) does not match or is used up: {why}", of_order(order)))
                     }
@@ -268,12 +268,12 @@ impl SignerCore {
 }
 
 /// Every approved payment gets an entry, so that a later leader notices if one had no note.
-fn note_entry(note: Option<v1::PaymentNote>, leaving: Option<&Leaving>) -> Result<Option<Entry>, Error> {
-    let hash = match (leaving, &note) {
+fn note_entry(note: Option<v1::PaymentNote>, planned: Option<&PlannedSpend>) -> Result<Option<Entry>, Error> {
+    let hash = match (planned, &note) {
         (_, Some(note)) if note.encoded_len() > LONGEST_NOTE => {
             return Err(Error::misuse("note", format!("must be at most {LONGEST_NOTE} bytes")));
         }
-        (Some(Leaving::Payment { hash, .. }), _) => hash.0,
+        (Some(PlannedSpend::Payment { hash, .. }), _) => hash.0,
         (_, Some(note)) => parse::array("note.payment_hash", &note.payment_hash)?,
         (_, None) => return Ok(None),
     };
@@ -284,7 +284,7 @@ fn of_order(order: &SignedOrder) -> Approval {
     Approval { purpose: order.name.clone(), amount_msat: order.msat, ordered_by: Some(order.by.to_string()) }
 }
 
-fn leaving(what: What, invoice: &[u8], spare_msat: u64) -> Result<Leaving, Error> {
+fn planned(what: What, invoice: &[u8], spare_msat: u64) -> Result<PlannedSpend, Error> {
     Ok(match what {
         What::GiveUp(give_up) => match give_up.payee {
             Some(Payee::PaymentHash(hash)) => give_up_payment("give_up.payment_hash", &hash)?,
@@ -294,43 +294,43 @@ fn leaving(what: What, invoice: &[u8], spare_msat: u64) -> Result<Leaving, Error
         What::Payment(payment) => {
             let hash = parse::array("payment.payment_hash", &payment.payment_hash)?;
             let invoice = if invoice.is_empty() { None } else { Some(offer_invoice(invoice, hash)?) };
-            Leaving::Payment { hash: Bytes(hash), msat: payment.amount_msat, spare_msat, invoice }
+            PlannedSpend::Payment { hash: Bytes(hash), msat: payment.amount_msat, spare_msat, invoice }
         }
         What::Push(push) => {
             let (rule, purpose) = (Rule::Balance, Purpose::push());
-            Leaving::Later { what: "push", rule, purpose, msat: push.amount_msat, spare_msat: 0 }
+            PlannedSpend::Later { what: "push", rule, purpose, msat: push.amount_msat, spare_msat: 0 }
         }
         What::Offer(payment) => {
             let (rule, purpose) = (Rule::PaymentCovered, offer_or_refund("offer.offer", &payment.offer)?);
-            Leaving::Later { what: "offer", rule, purpose, msat: payment.amount_msat, spare_msat }
+            PlannedSpend::Later { what: "offer", rule, purpose, msat: payment.amount_msat, spare_msat }
         }
         What::Internal(payment) => {
             let hash = Bytes(parse::array("internal.payment_hash", &payment.payment_hash)?);
-            Leaving::Internal { hash, msat: payment.amount_msat }
+            PlannedSpend::Internal { hash, msat: payment.amount_msat }
         }
         // Scripts and peers accept only preimages of 32 bytes, so nobody can claim this payment.
         What::Probe(secret) => {
             let secret: [u8; 64] = parse::array("probe", &secret)?;
-            Leaving::Probe(Bytes(sha256::Hash::hash(&secret).to_byte_array()))
+            PlannedSpend::Probe(Bytes(sha256::Hash::hash(&secret).to_byte_array()))
         }
     })
 }
 
-fn give_up_payment(field: &str, hash: &[u8]) -> Result<Leaving, Error> {
-    Ok(Leaving::NoPayment(Bytes(parse::array(field, hash)?)))
+fn give_up_payment(field: &str, hash: &[u8]) -> Result<PlannedSpend, Error> {
+    Ok(PlannedSpend::NoPayment(Bytes(parse::array(field, hash)?)))
 }
 
-fn give_up_offer(field: &str, offer: &[u8]) -> Result<Leaving, Error> {
-    Ok(Leaving::NoOffer(offer_or_refund(field, offer)?))
+fn give_up_offer(field: &str, offer: &[u8]) -> Result<PlannedSpend, Error> {
+    Ok(PlannedSpend::NoOffer(offer_or_refund(field, offer)?))
 }
 
-fn of_leaving(leaving: &Leaving) -> Option<Approval> {
-    let (purpose, amount_msat) = match *leaving {
-        Leaving::Payment { hash, msat, .. } | Leaving::Internal { hash, msat } => (payment_name(&hash), msat),
-        Leaving::Later { what, msat, .. } => (what.to_owned(), msat),
-        Leaving::NoPayment(hash) => (payment_name(&hash), 0),
-        Leaving::NoOffer(_) => ("offer".into(), 0),
-        Leaving::Probe(_) => return None,
+fn of_planned(planned: &PlannedSpend) -> Option<Approval> {
+    let (purpose, amount_msat) = match *planned {
+        PlannedSpend::Payment { hash, msat, .. } | PlannedSpend::Internal { hash, msat } => (payment_name(&hash), msat),
+        PlannedSpend::Later { what, msat, .. } => (what.to_owned(), msat),
+        PlannedSpend::NoPayment(hash) => (payment_name(&hash), 0),
+        PlannedSpend::NoOffer(_) => ("offer".into(), 0),
+        PlannedSpend::Probe(_) => return None,
     };
     Some(Approval { purpose, amount_msat, ordered_by: None })
 }

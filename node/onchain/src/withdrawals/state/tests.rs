@@ -37,9 +37,14 @@ fn told(state: OrderState) -> OrderFacts {
     OrderFacts { state, ..OrderFacts::default() }
 }
 
-fn tied(change: fn(&mut Tie)) -> OrderFacts {
-    let mut tie =
-        Tie { coin: OutPoint::null(), signed: txid(), is_in_wallet: false, is_in_mempool: false, is_coin_gone: false };
+fn tied(change: fn(&mut RequiredInput)) -> OrderFacts {
+    let mut tie = RequiredInput {
+        coin: OutPoint::null(),
+        signed: txid(),
+        is_in_wallet: false,
+        is_in_mempool: false,
+        is_coin_gone: false,
+    };
     change(&mut tie);
     OrderFacts { tie: Some(tie), ..told(OrderState::InUse) }
 }

@@ -2,7 +2,7 @@
 
 use holdfast_proto::{identity::Identity, orders::USUAL_FEE_LIMIT_SAT};
 
-use super::{Life, REMEMBERED_MS, Terms, edit_list, former, listed};
+use super::{OrderRecord, REMEMBERED_MS, Terms, edit_list, former, listed};
 use crate::{
     Refusal, Rule,
     channel::Digest,
@@ -213,7 +213,7 @@ impl SignedOrder {
         true
     }
 
-    fn unused_payout(&self, books: &dyn Books) -> Option<(&Item, Life)> {
+    fn unused_payout(&self, books: &dyn Books) -> Option<(&Item, OrderRecord)> {
         let item = self.items.iter().find(|item| matches!(item.payee, Payee::Address(_)))?;
         let life = item.life(books);
         (!life.is_in_use() && life.terms.is_some()).then_some((item, life))
@@ -260,21 +260,21 @@ impl Item {
         }
     }
 
-    fn life(&self, books: &dyn Books) -> Life {
+    fn life(&self, books: &dyn Books) -> OrderRecord {
         let payee = self.purpose(books);
         // The replica may call a withdrawal failed, so that it is ordered again. Its payee must not get both.
-        let is_twin = |life: &&Life| {
+        let is_twin = |life: &&OrderRecord| {
             let is_equal = life.terms.as_ref().is_some_and(|terms| !terms.has_key && terms.msat == self.msat);
             matches!(self.payee, Payee::Address(_)) && !self.has_key && is_equal && !life.is_in_use()
         };
-        let known = Life::get(books, &self.id(books)).or_else(|| listed(books, &payee).find(is_twin));
+        let known = OrderRecord::get(books, &self.id(books)).or_else(|| listed(books, &payee).find(is_twin));
         known.cloned().unwrap_or_else(|| {
             let is_closed = former::may_have_paid(books, self);
-            Life { is_closed, is_uncertain: is_closed, ..Life::new(self.id(books), payee) }
+            OrderRecord { is_closed, is_uncertain: is_closed, ..OrderRecord::new(self.id(books), payee) }
         })
     }
 
-    fn is_covered(&self, books: &dyn Books, life: &Life) -> bool {
+    fn is_covered(&self, books: &dyn Books, life: &OrderRecord) -> bool {
         life.terms.as_ref().is_some_and(|terms| {
             let used_fee_msat = if self.payee == Payee::Miners { life.fees_msat } else { 0 };
             terms.until_ms > books.now_ms() + DAY_MS / 2

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Life, ROOM_FOR_OUTCOMES, edit_list};
+use super::{OrderRecord, ROOM_FOR_OUTCOMES, edit_list};
 use crate::{
     archive::catalog::{self, Entry, Key},
     notes::{CURRENT, Note, Stored},
@@ -12,14 +12,14 @@ use crate::{
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ArchivedLife {
-    without_order: Life,
+    without_order: OrderRecord,
     /// A failed payment keeps its order for a retry. A revocation cannot search the archive for that, so the order holds
     /// only while its author has been revoked as often as when it moved.
-    with_order: Option<(Box<Life>, Option<Revocations>)>,
+    with_order: Option<(Box<OrderRecord>, Option<Revocations>)>,
 }
 
 impl ArchivedLife {
-    fn of(books: &dyn Books, life: &Life) -> Option<Self> {
+    fn of(books: &dyn Books, life: &OrderRecord) -> Option<Self> {
         // Blocks search for tied lives, and claims must not wait for the archive to pay their fee.
         if life.is_in_use() || life.tie.is_some() || life.id == Purpose::ordered_fees() {
             return None;
@@ -30,7 +30,7 @@ impl ArchivedLife {
             Some(_) if life.id != life.payee => return None,
             Some(terms) => Some((Box::new(life.clone()), revocations(terms.by.as_ref()?).get(books))),
         };
-        Some(Self { without_order: Life { terms: None, ..life.clone() }, with_order })
+        Some(Self { without_order: OrderRecord { terms: None, ..life.clone() }, with_order })
     }
 
     pub(crate) fn kept_ms(&self) -> u64 {
@@ -43,7 +43,7 @@ impl ArchivedLife {
     }
 }
 
-pub(super) fn get<'a>(books: &'a dyn Books, id: &Purpose) -> Option<&'a Life> {
+pub(super) fn get<'a>(books: &'a dyn Books, id: &Purpose) -> Option<&'a OrderRecord> {
     let Entry::Life(archived) = catalog::get(books, Key::Life(*id))? else { return None };
     if let Some((life, count)) = &archived.with_order
         && let Some(author) = life.terms.as_ref().and_then(|terms| terms.by.as_ref())
@@ -64,7 +64,7 @@ pub(crate) fn due(books: &dyn Books, record: u16) -> Vec<(Purpose, ArchivedLife)
 /// Removes a life from its record unless it has changed since it was due, and returns whether it did.
 pub(crate) fn take(books: &mut dyn Books, archived: &ArchivedLife) -> bool {
     let life = &archived.without_order;
-    let current = Life::in_record(books, &life.id).and_then(|current| ArchivedLife::of(books, current));
+    let current = OrderRecord::in_record(books, &life.id).and_then(|current| ArchivedLife::of(books, current));
     if current.as_ref() != Some(archived) {
         return false;
     }

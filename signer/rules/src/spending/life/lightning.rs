@@ -1,6 +1,6 @@
 //! What the life of a hash gives to its grant in the kernel, and how an invoice takes over the order for its offer.
 
-use super::{Life, Terms, choose, former, listed, outcome::is_payment};
+use super::{OrderRecord, Terms, choose, former, listed, outcome::is_payment};
 use crate::{
     Refusal, Rule,
     channel::Digest,
@@ -19,8 +19,8 @@ const SMALLEST_PART: u64 = 16;
 /// Small payments have large fee limits, and their grants must not pile up. The allowance can pay for so small a part.
 const SMALLEST_PART_MSAT: u64 = 10_000_000;
 
-fn life(books: &dyn Books, hash: &Digest) -> Life {
-    Life::of(books, Purpose::payment(hash))
+fn life(books: &dyn Books, hash: &Digest) -> OrderRecord {
+    OrderRecord::of(books, Purpose::payment(hash))
 }
 
 /// Returns how much [`take`] would give now.
@@ -79,11 +79,11 @@ pub fn spend(books: &mut dyn Books, hash: &Digest, msat: u64) {
 pub fn grant_ended(books: &mut dyn Books, hash: &Digest) {
     enter_if_paid(books, hash);
     let life = life(books, hash);
-    if let Some(offer) = life.offer.and_then(|id| Life::get(books, &id)).cloned()
+    if let Some(offer) = life.offer.and_then(|id| OrderRecord::get(books, &id)).cloned()
         && !life.is_closed
     {
         // The next attempt has another invoice.
-        Life { invoice: None, is_uncertain: offer.is_uncertain || life.is_uncertain, ..offer }.store(books);
+        OrderRecord { invoice: None, is_uncertain: offer.is_uncertain || life.is_uncertain, ..offer }.store(books);
         life.forget(books);
     }
 }
@@ -94,8 +94,8 @@ pub fn has_left(books: &mut dyn Books, hash: &Digest) {
         enter_if_paid(books, hash);
     }
     for id in [Purpose::payment(hash), Purpose::rebalance(hash)] {
-        if let Some(life) = Life::get(books, &id).filter(|life| life.proof.is_none()).cloned() {
-            Life { is_uncertain: life.spent_msat == 0, proof: preimage(books, hash), ..life }.store(books);
+        if let Some(life) = OrderRecord::get(books, &id).filter(|life| life.proof.is_none()).cloned() {
+            OrderRecord { is_uncertain: life.spent_msat == 0, proof: preimage(books, hash), ..life }.store(books);
         }
     }
 }
@@ -130,7 +130,9 @@ pub fn end_payment(books: &mut dyn Books, hash: &Digest, ending: Ending) {
         {
             return;
         }
-        Ending::Final { preimage } if life.is_closed || preimage.is_some() && Life::get(books, &life.id).is_some() => {
+        Ending::Final { preimage }
+            if life.is_closed || preimage.is_some() && OrderRecord::get(books, &life.id).is_some() =>
+        {
             if let (None, Some(preimage)) = (life.proof, preimage) {
                 books.enter_paid(hash, &preimage);
             }
@@ -154,7 +156,7 @@ pub fn give_up_payment(books: &mut dyn Books, hash: &Digest) {
 
 pub fn give_up_offer(books: &mut dyn Books, offer: &Purpose) {
     former::give_up(books, offer);
-    let lives: Vec<Life> = listed(books, offer).cloned().collect();
+    let lives: Vec<OrderRecord> = listed(books, offer).cloned().collect();
     lives.into_iter().for_each(|life| life.void(books));
 }
 
@@ -163,12 +165,12 @@ pub fn is_paid(books: &dyn Books, hash: &Digest) -> bool {
 }
 
 pub fn is_rebalance(books: &dyn Books, hash: &Digest) -> bool {
-    Life::get(books, &Purpose::rebalance(hash)).is_some_and(|life| life.terms.is_some())
+    OrderRecord::get(books, &Purpose::rebalance(hash)).is_some_and(|life| life.terms.is_some())
 }
 
 /// Uses up to this much of an order to pay ourselves, and returns how much.
 pub fn use_rebalance(books: &mut dyn Books, hash: &Digest, msat: u64) -> u64 {
-    let mut life = Life::of(books, Purpose::rebalance(hash));
+    let mut life = OrderRecord::of(books, Purpose::rebalance(hash));
     let ordered_msat = msat.min(life.room_msat(books));
     if ordered_msat > 0 {
         life.grant(books, ordered_msat);
@@ -181,7 +183,7 @@ pub fn use_rebalance(books: &mut dyn Books, hash: &Digest, msat: u64) -> u64 {
 
 /// Carries out the order for an internal payment of exactly this amount. Returns whether there was one.
 pub fn use_internal(books: &mut dyn Books, hash: &Digest, msat: u64) -> bool {
-    let mut life = Life::of(books, Purpose::internal(hash));
+    let mut life = OrderRecord::of(books, Purpose::internal(hash));
     if life.rest_msat(books) != msat || life.room_msat(books) < msat {
         return former::use_internal(books, hash, msat);
     }
@@ -215,7 +217,7 @@ impl OfferInvoice {
         if is_taken || covers(books, hash, msat, spare_msat) {
             return Ok(());
         }
-        let gives = |books: &dyn Books, life: &Life| {
+        let gives = |books: &dyn Books, life: &OrderRecord| {
             let most_msat = self.msat.saturating_add(life.terms.as_ref().map_or(0, |terms| terms.fee_msat));
             let cover_msat = life.cover_msat(books, spare_msat);
             if life.is_in_use() || msat > most_msat.min(cover_msat) { 0 } else { cover_msat }
@@ -229,7 +231,7 @@ impl OfferInvoice {
             };
             life.terms = offer.terms.as_deref().map(lent).map(Box::new);
             life.offer = Some(offer.id);
-            Life { invoice: Some(*hash), ..offer }.store(books);
+            OrderRecord { invoice: Some(*hash), ..offer }.store(books);
         } else if let Some(terms) = former::lend(books, self, msat) {
             life.terms = Some(Box::new(terms));
         } else {
@@ -246,9 +248,9 @@ impl OfferInvoice {
 }
 
 /// Stores the life of a hash that has paid. The life of its offer is kept for longer, so it gets the outcome too.
-fn store_with_offer(books: &mut dyn Books, life: Life) {
-    if let Some(offer) = life.offer.and_then(|id| Life::get(books, &id)).cloned() {
-        Life { spent_msat: life.spent_msat, proof: life.proof, is_closed: true, ..offer }.void(books);
+fn store_with_offer(books: &mut dyn Books, life: OrderRecord) {
+    if let Some(offer) = life.offer.and_then(|id| OrderRecord::get(books, &id)).cloned() {
+        OrderRecord { spent_msat: life.spent_msat, proof: life.proof, is_closed: true, ..offer }.void(books);
     }
     life.store(books);
 }

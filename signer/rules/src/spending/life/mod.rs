@@ -1,8 +1,8 @@
 //! Every order has one life, whatever it pays: it is *admitted*, *in use* while it has a grant, and at last *carried out*
 //! or *expired*.
 //!
-//! Orders with one hash share a [`Life`], and so do those with one idempotency key and payee. Its grant and all that it
-//! has ever spent must fit its amount, so a repetition adds nothing. Only a grant counts against a cap.
+//! Orders with one hash share an [`OrderRecord`], and so do those with one idempotency key and payee. Its grant and all
+//! that it has ever spent must fit its amount, so a repetition adds nothing. Only a grant counts against a cap.
 //!
 //! For an operator, that means:
 //!
@@ -31,7 +31,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use serde::{Deserialize, Serialize};
 
-use self::onchain::Tie;
+use self::onchain::RequiredInput;
 pub use self::{
     admission::{Admitted, Item, Payee, SignedOrder},
     lightning::{
@@ -60,7 +60,7 @@ const MOST_LISTED: usize = 1024;
 /// One record of lives. Unlike a note, no pass can name one.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lives {
-    by_id: BTreeMap<Purpose, Life>,
+    by_id: BTreeMap<Purpose, OrderRecord>,
     /// A transaction or an invoice names only its payee. These are each payee's open lives, the last shown one last.
     by_payee: BTreeMap<Purpose, Vec<Purpose>>,
 }
@@ -68,13 +68,13 @@ pub struct Lives {
 impl Lives {
     /// After a loss of records, nobody knows which orders were carried out.
     pub fn lose(&mut self) {
-        self.by_id.values_mut().for_each(Life::lose);
+        self.by_id.values_mut().for_each(OrderRecord::lose);
         self.by_payee.clear();
     }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Life {
+struct OrderRecord {
     id: Purpose,
     payee: Purpose,
     /// The order that pays for further grants. There is none once it was given up, revoked or carried out.
@@ -86,7 +86,7 @@ struct Life {
     /// What its grant has added to the daily totals.
     charge: Option<Box<Charge>>,
     /// The coin that all its transactions exclude.
-    tie: Option<Box<Tie>>,
+    tie: Option<Box<RequiredInput>>,
     /// The life of an offer has the hash of the invoice that pays it, and the life of that hash names the offer's.
     invoice: Option<Digest>,
     offer: Option<Purpose>,
@@ -117,7 +117,7 @@ struct Terms {
     reserved: Option<Charge>,
 }
 
-impl Life {
+impl OrderRecord {
     fn new(id: Purpose, payee: Purpose) -> Self {
         Self {
             id,
@@ -276,7 +276,8 @@ impl Life {
 /// Voids the orders of a revoked operator.
 pub(crate) fn revoke(books: &mut dyn Books, operator: &str) {
     let is_theirs = |terms: &Terms| terms.by.as_ref().is_none_or(|by| by == operator);
-    let theirs: Vec<Life> = Life::all(books).filter(|it| it.terms.as_deref().is_some_and(is_theirs)).cloned().collect();
+    let theirs: Vec<OrderRecord> =
+        OrderRecord::all(books).filter(|it| it.terms.as_deref().is_some_and(is_theirs)).cloned().collect();
     theirs.into_iter().for_each(|life| life.void(books));
     archiving::revoke(books, operator);
 }
@@ -300,8 +301,8 @@ pub(super) fn uncounted_push(books: &mut dyn Books, msat: u64) -> u64 {
     push_from(books, msat, |life| life.is_promised && !life.is_in_use())
 }
 
-fn push_from(books: &mut dyn Books, msat: u64, fits: fn(&Life) -> bool) -> u64 {
-    let gives = |books: &dyn Books, life: &Life| if fits(life) { life.room_msat(books) } else { 0 };
+fn push_from(books: &mut dyn Books, msat: u64, fits: fn(&OrderRecord) -> bool) -> u64 {
+    let gives = |books: &dyn Books, life: &OrderRecord| if fits(life) { life.room_msat(books) } else { 0 };
     let mut rest_msat = msat;
     for mut life in choose(books, &Purpose::push(), msat, gives) {
         let part_msat = rest_msat.min(life.room_msat(books));
@@ -315,9 +316,9 @@ fn push_from(books: &mut dyn Books, msat: u64, fits: fn(&Life) -> bool) -> u64 {
     msat - rest_msat + former::draw_pooled(books, &Purpose::push(), rest_msat)
 }
 
-fn listed<'a>(books: &'a dyn Books, payee: &Purpose) -> impl DoubleEndedIterator<Item = &'a Life> + use<'a> {
+fn listed<'a>(books: &'a dyn Books, payee: &Purpose) -> impl DoubleEndedIterator<Item = &'a OrderRecord> + use<'a> {
     let ids = books.lives(payee.bucket()).and_then(|lives| lives.by_payee.get(payee));
-    let lives = ids.into_iter().flatten().filter_map(|id| Life::in_record(books, id));
+    let lives = ids.into_iter().flatten().filter_map(|id| OrderRecord::in_record(books, id));
     lives.filter(|life| life.is_in_use() || life.valid_terms(books).is_some())
 }
 
@@ -338,7 +339,12 @@ fn edit_list(books: &mut dyn Books, payee: Purpose, change: impl FnOnce(&mut Vec
 /// Returns the lives that can give something to a payment of `msat`, the likeliest first. `gives` tells how much.
 ///
 /// A payment does not name its order. If several fit equally well, the sums stay right, but their outcomes are uncertain.
-fn choose(books: &mut dyn Books, payee: &Purpose, msat: u64, gives: impl Fn(&dyn Books, &Life) -> u64) -> Vec<Life> {
+fn choose(
+    books: &mut dyn Books,
+    payee: &Purpose,
+    msat: u64,
+    gives: impl Fn(&dyn Books, &OrderRecord) -> u64,
+) -> Vec<OrderRecord> {
     if msat == 0 {
         return vec![];
     }
@@ -348,7 +354,7 @@ fn choose(books: &mut dyn Books, payee: &Purpose, msat: u64, gives: impl Fn(&dyn
     lives.sort_by_key(|(given_msat, life)| Reverse((life.is_in_use(), *given_msat == msat, *given_msat >= msat)));
 
     let has_exact = lives.iter().any(|(given_msat, _)| *given_msat == msat);
-    let is_rival = |(given_msat, life): &(u64, Life)| !has_exact || *given_msat == msat || life.is_in_use();
+    let is_rival = |(given_msat, life): &(u64, OrderRecord)| !has_exact || *given_msat == msat || life.is_in_use();
     let rivals: Vec<_> = lives.iter_mut().filter(|life| is_rival(life)).collect();
     if !matches!(rivals[..], [(1.., _)]) {
         for (_, life) in rivals {

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use bitcoin::{OutPoint, Script, Transaction, TxOut, Txid, consensus::serialize, hashes::Hash};
 use serde::{Deserialize, Serialize};
 
-use super::{Life, REMEMBERED_MS, choose, former, listed};
+use super::{OrderRecord, REMEMBERED_MS, choose, former, listed};
 use crate::{
-    bound::quota::{self, Need},
+    bound::memory_limit::{self, Need},
     chain::{FINAL, Progress},
     channel::{Bytes, TxId},
     closing,
@@ -24,7 +24,7 @@ use crate::{
 };
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Tie {
+pub(super) struct RequiredInput {
     txid: TxId,
     vout: u32,
     spend: Option<Spend>,
@@ -39,13 +39,13 @@ struct Spend {
     msat: u64,
 }
 
-impl Tie {
+impl RequiredInput {
     pub(super) fn coin(&self) -> OutPoint {
         OutPoint::new(Txid::from_byte_array(self.txid.0), self.vout)
     }
 }
 
-impl Life {
+impl OrderRecord {
     fn covers(&self, exclusion: &Exclusion) -> bool {
         self.tie.as_ref().is_some_and(|tie| exclusion.excludes(&tie.coin()))
     }
@@ -60,7 +60,7 @@ impl Life {
 
     fn tie_to(mut self, books: &mut dyn Books, coin: OutPoint, txid: Txid) {
         self.tie.get_or_insert_with(|| {
-            Box::new(Tie { txid: Bytes(coin.txid.to_byte_array()), vout: coin.vout, spend: None })
+            Box::new(RequiredInput { txid: Bytes(coin.txid.to_byte_array()), vout: coin.vout, spend: None })
         });
         self.proof = Some(Bytes(txid.to_byte_array()));
         self.kept_ms = self.kept_ms.max(books.now_ms() + REMEMBERED_MS);
@@ -75,14 +75,15 @@ pub fn pay(books: &mut dyn Books, exclusion: &Exclusion, script: &Script, msat: 
     // If it knowingly repeats just what its orders have granted, there is no choice that could make an outcome uncertain.
     // Sharing a coin is not enough: after a restore, a new withdrawal can take that of a forgotten one.
     let txid = Bytes(exclusion.txid().to_byte_array());
-    let is_repeated = |life: &&Life| life.covers(exclusion) && (exclusion.is_replacement() || life.proof == Some(txid));
-    let repeated: Vec<Life> = listed(books, &payee).filter(is_repeated).cloned().collect();
+    let is_repeated =
+        |life: &&OrderRecord| life.covers(exclusion) && (exclusion.is_replacement() || life.proof == Some(txid));
+    let repeated: Vec<OrderRecord> = listed(books, &payee).filter(is_repeated).cloned().collect();
     if repeated.iter().map(|life| life.granted_msat).fold(0, u64::saturating_add) == msat {
         repeated.into_iter().for_each(|life| life.paid_by(books, exclusion, first));
         return msat;
     }
 
-    let gives = |books: &dyn Books, life: &Life| match life.tie.is_none() || life.covers(exclusion) {
+    let gives = |books: &dyn Books, life: &OrderRecord| match life.tie.is_none() || life.covers(exclusion) {
         true => life.granted_msat.saturating_add(life.room_msat(books)),
         false => 0,
     };
@@ -119,12 +120,12 @@ pub(crate) fn fund(books: &mut dyn Books, transaction: &Transaction, sat: u64) -
     let txid = transaction.compute_txid();
     let Some(first) = transaction.input.first() else { return OrderedChannel { msat: 0, is_capped: false } };
     // The money stays ours, so no cap counts it.
-    let gives = |books: &dyn Books, life: &Life| {
+    let gives = |books: &dyn Books, life: &OrderRecord| {
         if life.rest_msat(books).min(totals::left_msat(books, life.tier().as_slice())) < msat { 0 } else { msat }
     };
     let Some(mut life) = choose(books, &payee, msat, gives).into_iter().next() else {
         // This life pays nothing. It only notices if the funding is replaced.
-        Life::of(books, Purpose::of(b"unordered-open", txid.as_byte_array())).tie_to(
+        OrderRecord::of(books, Purpose::of(b"unordered-open", txid.as_byte_array())).tie_to(
             books,
             first.previous_output,
             txid,
@@ -155,7 +156,7 @@ pub(crate) fn pay_fee(
     // The unused order for a bump or a close must not pay for the withdrawals and channels that others order.
     let for_miners = (is_replacement || ids.is_empty()).then(Purpose::ordered_fees);
     for id in ids.into_iter().chain(for_miners) {
-        let Some(mut life) = Life::get(books, &id).cloned() else { continue };
+        let Some(mut life) = OrderRecord::get(books, &id).cloned() else { continue };
         let limit_msat = life.valid_terms(books).map_or(0, |terms| terms.fee_msat).saturating_sub(life.fees_msat);
         let part_msat = rest_msat.min(limit_msat).min(totals::left_msat(books, &life.totals()));
         Charge::new(books, life.totals(), part_msat);
@@ -168,7 +169,7 @@ pub(crate) fn pay_fee(
 
 /// Ends the grants whose coins are excluded for good. Call it once the records have the new blocks.
 pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
-    let tied: Vec<Life> = Life::all(books).filter(|life| life.tie.is_some()).cloned().collect();
+    let tied: Vec<OrderRecord> = OrderRecord::all(books).filter(|life| life.tie.is_some()).cloned().collect();
     if tied.is_empty() {
         return;
     }
@@ -211,7 +212,7 @@ pub fn follow_chain(books: &mut dyn Books, progress: &Progress<'_>) {
 /// If the notes have no room, the order stays in use after the merge has confirmed. It still pays only once.
 fn note_merge(books: &mut dyn Books, txid: Txid, coin: OutPoint) {
     for key in [merge_key(txid, None), merge_key(txid, Some(coin))] {
-        if quota::check_note(books, &key, Need::CanWait).is_ok() {
+        if memory_limit::check_note(books, &key, Need::CanWait).is_ok() {
             note(books, key, 0, REMEMBERED_MS);
         }
     }

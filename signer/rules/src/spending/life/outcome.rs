@@ -3,7 +3,7 @@
 use bitcoin::hashes::Hash;
 use holdfast_proto::signer::v1::{self, OrderOutcome, OrderState};
 
-use super::{Item, Life, Payee, former, lightning::preimage};
+use super::{Item, OrderRecord, Payee, former, lightning::preimage};
 use crate::{
     channel::Digest,
     orders::Purpose,
@@ -13,7 +13,7 @@ use crate::{
 
 pub fn of_hash(books: &dyn Books, hash: &Digest) -> OrderOutcome {
     let ids = [Purpose::payment(hash), Purpose::rebalance(hash), Purpose::internal(hash)];
-    let lives = ids.iter().filter_map(|id| Life::get(books, id));
+    let lives = ids.iter().filter_map(|id| OrderRecord::get(books, id));
     let life = lives.max_by_key(|life| (life.spent_msat, life.is_closed, life.is_uncertain));
     let is_granted = purses::grant(books, hash).is_some_and(|grant| is_payment(grant.purse()));
     let is_offered = || books.ledgers_with(hash, &ANY).iter().any(|ledger| ledger.is_offering(hash));
@@ -40,7 +40,7 @@ pub fn of_hash(books: &dyn Books, hash: &Digest) -> OrderOutcome {
 }
 
 pub fn of_item(books: &dyn Books, item: &Item) -> OrderOutcome {
-    let life = match (&item.payee, Life::get(books, &item.id(books))) {
+    let life = match (&item.payee, OrderRecord::get(books, &item.id(books))) {
         (Payee::Hash(hash) | Payee::Internal(hash), _) => return of_hash(books, hash),
         (_, None) if former::may_have_paid(books, item) => {
             return OrderOutcome { state: OrderState::Uncertain.into(), ..OrderOutcome::default() };
