@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use crate::{Query, Time, map::Link};
 
 /// If a hop holds a probe for longer, the payment goes on without it.
-const PATIENCE: Duration = Duration::from_secs(5);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Default, Serialize, Deserialize)]
 pub struct ProbeRound {
@@ -38,7 +38,7 @@ impl ProbeRound {
         // Inside a blinded path, success and failure look the same.
         let Payee::Clear { node_id, route_hints, .. } = &query.params.payment_params.payee else { return Vec::new() };
         // Once probes have failed, real parts at the last moment would most likely get stuck.
-        let is_late = time.left.is_zero() || (!self.has_begun && time.left < PATIENCE);
+        let is_late = time.left.is_zero() || (!self.has_begun && time.left < PROBE_TIMEOUT);
         if parts.len() < 2 || *node_id == query.payer || self.is_given_up || is_late {
             return Vec::new();
         }
@@ -89,7 +89,7 @@ impl ProbeRound {
     /// How much longer to wait for the probes.
     pub fn wait(&mut self, time: Time) -> Option<Duration> {
         self.open.first()?;
-        let wait = (*self.since.get_or_insert(time.age) + PATIENCE).saturating_sub(time.age).min(time.left);
+        let wait = (*self.since.get_or_insert(time.age) + PROBE_TIMEOUT).saturating_sub(time.age).min(time.left);
         if wait.is_zero() {
             self.give_up();
             return None;

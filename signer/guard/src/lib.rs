@@ -125,7 +125,7 @@ pub struct Guard {
 }
 
 /// How long a call waits for the store before it reports it as unavailable. The commit itself continues.
-const PATIENCE: Duration = Duration::from_secs(3);
+const STORE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long one decision of an overdue round may keep the other signers out.
 const LEASE: Duration = Duration::from_secs(60);
@@ -169,7 +169,7 @@ impl Guard {
     /// Calls `rules` with the newest records, and commits its changes and its entries for the journal. When this
     /// returns `Ok`, the request may be answered. `rules` may run more than once.
     pub fn decide<T>(&self, rules: impl Fn(&mut Draft<'_>) -> Result<T, Error>) -> Result<T, Error> {
-        self.decide_within(PATIENCE, rules)
+        self.decide_within(STORE_TIMEOUT, rules)
     }
 
     /// Holds back this signer's other decisions during `work`, so that a flood of requests cannot stall the watchtower.
@@ -253,12 +253,12 @@ impl Guard {
 
     /// Waits until everything that was decided is durable, and until the changes that other signers have made are known.
     pub fn catch_up(&self) -> Result<(), Error> {
-        self.memory.catch_up(PATIENCE)
+        self.memory.catch_up(STORE_TIMEOUT)
     }
 
     /// Proves that a record could be written now.
     pub fn self_test(&self) -> Result<(), Error> {
-        self.memory.test(PATIENCE)?;
+        self.memory.test(STORE_TIMEOUT)?;
         Ok(guard_behind::check(self.impairment().as_deref())?)
     }
 
@@ -372,7 +372,7 @@ impl Guard {
     /// node.
     pub fn show_mark(&self, mark: &[u8]) -> Result<(), Error> {
         match self.sealer.open::<Mac>(Kind::Mark, mark) {
-            Ok(mark) => self.memory.show((mark.number, mark.content), PATIENCE),
+            Ok(mark) => self.memory.show((mark.number, mark.content), STORE_TIMEOUT),
             Err(_) => Ok(()),
         }
     }

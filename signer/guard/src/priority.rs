@@ -1,7 +1,7 @@
 //! Which threads may decide now. The defence comes first, so that no flood of requests can stall it.
 //!
 //! A thread has priority during one use of the guard. A round of the defence has thousands of uses, and a slow request
-//! fits between any two. So a round that has spent [`PATIENCE`] at the guard is *overdue*, and keeps its priority.
+//! fits between any two. So a round that has spent [`STORE_TIMEOUT`] at the guard is *overdue*, and keeps its priority.
 
 use std::{
     collections::HashMap,
@@ -9,7 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::PATIENCE;
+use super::STORE_TIMEOUT;
 
 #[derive(Default)]
 pub(super) struct Priorities {
@@ -42,7 +42,7 @@ impl Priorities {
     pub(super) fn end_use(&mut self, thread: ThreadId, now: Instant) {
         if let (Some(since), Some(round)) = (self.uses.remove(&thread), self.rounds.get_mut(&thread)) {
             round.spent += now - since;
-            round.keeps_until = (round.spent >= PATIENCE).then_some(now + PATIENCE);
+            round.keeps_until = (round.spent >= STORE_TIMEOUT).then_some(now + STORE_TIMEOUT);
         }
     }
 
@@ -78,14 +78,14 @@ mod tests {
         let (mut priorities, mut now) = (Priorities::default(), Instant::now());
         priorities.begin_round(tower);
         for is_overdue in [false, true] {
-            now += 100 * PATIENCE;
+            now += 100 * STORE_TIMEOUT;
             priorities.begin_use(tower, now);
             assert!(priorities.must_wait(call, now) && !priorities.must_wait(tower, now));
-            now += PATIENCE / 2;
+            now += STORE_TIMEOUT / 2;
             priorities.end_use(tower, now);
             assert_eq!([priorities.must_wait(call, now), priorities.needs_lock(tower)], [is_overdue; 2]);
         }
-        assert!(!priorities.must_wait(call, now + PATIENCE));
+        assert!(!priorities.must_wait(call, now + STORE_TIMEOUT));
         priorities.give_up_lock(tower);
         assert!(!priorities.needs_lock(tower));
         priorities.end_round(tower);

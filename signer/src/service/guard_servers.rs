@@ -10,7 +10,7 @@ use super::signer::SignerCore;
 use crate::guard::GuardConfig;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-const PATIENCE: Duration = Duration::from_secs(3);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE: Purpose =
     Purpose { name: "doctor", settings: "-c default_transaction_read_only=on -c jit=off", reads_standby: true };
 
@@ -52,14 +52,14 @@ async fn probe(server: &PgServer, config: &PgConfig) -> GuardServer {
     // With a timeline of its own, this connection does not affect the search for the primary.
     let alone = PgConfig { servers: vec![server.clone()], timeline: NewestTimeline::default(), ..config.clone() };
     let mut seen = GuardServer { address: server.to_string(), ..Default::default() };
-    match time::timeout(PATIENCE, Session::connect(&alone, PROBE)).await {
+    match time::timeout(PROBE_TIMEOUT, Session::connect(&alone, PROBE)).await {
         Ok(Ok(session)) => match config.timeline.refusal(&session) {
             // Its timeline cannot be compared with those of the others.
             Some(refusal @ Refusal::OtherCluster) => seen.problem = format!("it {refusal}"),
             _ => seen.timeline = session.timeline,
         },
         Ok(Err(failure)) => seen.problem = failure.to_string(),
-        Err(_) => seen.problem = format!("no answer within {} s", PATIENCE.as_secs()),
+        Err(_) => seen.problem = format!("no answer within {} s", PROBE_TIMEOUT.as_secs()),
     }
     seen
 }

@@ -24,7 +24,7 @@ use zeroize::Zeroizing;
 use crate::machine::internal;
 
 /// A caller who reads nothing for this long gets no more. A rescue must not wait for them.
-const PATIENCE: Duration = Duration::from_secs(30);
+const READER_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub type Outputs = ReceiverStream<Result<v1::Output, Status>>;
 
@@ -50,7 +50,7 @@ impl Listener {
     }
 
     async fn send(&self, item: Result<v1::Output, Status>) {
-        if !self.is_gone.load(Ordering::Relaxed) && self.sender.send_timeout(item, PATIENCE).await.is_err() {
+        if !self.is_gone.load(Ordering::Relaxed) && self.sender.send_timeout(item, READER_TIMEOUT).await.is_err() {
             self.is_gone.store(true, Ordering::Relaxed);
         }
     }

@@ -33,7 +33,7 @@ use super::{
 };
 use crate::forwarding::forwards::YOUTH;
 
-pub(super) const LOOK: Duration = Duration::from_millis(25);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(25);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// How often to ask signers whose guard lacks records. The payment must not fail meanwhile: those records may have paid it.
 pub(super) const GUARD_PAUSE: Duration = Duration::from_secs(2);
@@ -69,7 +69,7 @@ impl Sending {
             // Payments that wait must leave time for those that move.
             sleep(began.elapsed().min(LONGEST_PAUSE)).await;
             self.accepted.any_scheduled().await;
-            let _ = timeout(LOOK, self.accepted.woken.notified()).await;
+            let _ = timeout(POLL_INTERVAL, self.accepted.woken.notified()).await;
         }
     }
 
@@ -214,7 +214,7 @@ impl Sending {
             Err(error) if is_pending(&error) => self.await_approvers(&mut entry),
             Err(error) if is_guard_behind(&error) => Next::Wait(GUARD_PAUSE),
             Err(error) if lacks_room(&error) && entry.record.age() < entry.record.budget.timeout.min(OLDEST) => {
-                Next::Wait((entry.record.age() / 4).clamp(LOOK, LONGEST_PAUSE))
+                Next::Wait((entry.record.age() / 4).clamp(POLL_INTERVAL, LONGEST_PAUSE))
             }
             Err(error) => Next::Refuse(FailureReason::Refused, error),
         };
@@ -281,7 +281,7 @@ impl Sending {
         let age = entry.record.age();
         let left = entry.record.budget.timeout.min(OLDEST).saturating_sub(age);
         if !self.may_act() {
-            return Next::Wait(LOOK);
+            return Next::Wait(POLL_INTERVAL);
         }
         if let Some(reason) = entry.record.verdict() {
             return Next::Fail(reason);
@@ -355,7 +355,7 @@ impl Sending {
         if (peers == Peers::SomeMayCome && age < budget.timeout.max(YOUTH))
             || (age < budget.timeout && has_no_room && may_stall())
         {
-            return Next::Wait((age / 4).clamp(LOOK, LONGEST_PAUSE));
+            return Next::Wait((age / 4).clamp(POLL_INTERVAL, LONGEST_PAUSE));
         }
         // Its probes may hold the money that its first attempt needs.
         let probe = entry.record.probe.filter(|_| entry.record.stage != Stage::Begun);
@@ -366,9 +366,9 @@ impl Sending {
         if (is_patient || is_first) && self.needs_absent_peer(job) {
             if !is_patient {
                 // A front may have dropped the peer after `peers` was taken.
-                return Next::Wait(LOOK);
+                return Next::Wait(POLL_INTERVAL);
             }
-            // Other payments must not lack a place meanwhile.
+            // Release the backlog permit while the peer is offline, so that other payments can start.
             entry.place = None;
             return Next::Wait(LONGEST_PAUSE);
         }

@@ -49,7 +49,7 @@ use super::{
 };
 
 /// How long the answer to an internal payment waits for its note. It must not depend on the signers.
-const PATIENCE: Duration = Duration::from_secs(2);
+const NOTE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Record {
     pub(super) fn note(&self, id: [u8; 32], transfer: &Transfer) -> PaymentNote {
@@ -191,7 +191,7 @@ impl Sending {
             let _turn = this.backlog.turn_at_signer().await;
             this.calls.approve_part(&[], None, 0, Some(note)).await
         });
-        if !matches!(timeout(PATIENCE, noting).await, Ok(Ok(Ok(())))) {
+        if !matches!(timeout(NOTE_TIMEOUT, noting).await, Ok(Ok(Ok(())))) {
             tracing::debug!(payment_id = hex::encode(id), "the signers have not noted an internal payment yet");
         }
     }

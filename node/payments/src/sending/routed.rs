@@ -28,7 +28,7 @@ use tokio::task::block_in_place;
 use super::{
     Sending,
     accepted::{Accepted, Record, Stage, reservation},
-    drive::{GUARD_PAUSE, LOOK, OLDEST, Peers},
+    drive::{GUARD_PAUSE, OLDEST, POLL_INTERVAL, Peers},
     job::{Job, Transfer, damaged},
     parts::Part,
     unused_orders::Payee,
@@ -124,8 +124,11 @@ impl Sending {
         let entry = self.accepted.get(&id).filter(|entry| matches!(entry.record.job, Job::Routed(_)));
         let Some(mut entry) = entry.filter(|_| self.may_act()) else { return };
         let awaits_guard = |(_, answer): &mut Approval| answer.as_ref().is_err_and(is_guard_behind);
-        let pause =
-            if entry.record.age() < OLDEST && approval.take_if(awaits_guard).is_some() { GUARD_PAUSE } else { LOOK };
+        let pause = if entry.record.age() < OLDEST && approval.take_if(awaits_guard).is_some() {
+            GUARD_PAUSE
+        } else {
+            POLL_INTERVAL
+        };
         let (shares, mut open, mut refusal) = (entry.record.shares().to_vec(), Vec::new(), None);
         for mut share in shares {
             let is_asked = matches!(share.stage, Stage::Unapproved { .. });

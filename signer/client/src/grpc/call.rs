@@ -19,9 +19,9 @@ pub(super) struct Call {
     pub(super) patience: Duration,
 }
 
-const PATIENCE: Duration = Duration::from_millis(50);
+const NEXT_SIGNER_AFTER: Duration = Duration::from_millis(50);
 /// For calls that need the node key, which may be in a slow token.
-const TOKEN_PATIENCE: Duration = Duration::from_millis(500);
+const NEXT_TOKEN_AFTER: Duration = Duration::from_millis(500);
 
 impl Call {
     /// `name` is the name of the method in Rust, such as `sign_invoice`.
@@ -36,9 +36,9 @@ impl Call {
             },
             patience: match name {
                 "ecdh" | "sign_gossip" | "sign_invoice" | "sign_message" | "sign_receipts" | "confirm_funding" => {
-                    TOKEN_PATIENCE
+                    NEXT_TOKEN_AFTER
                 }
-                _ => PATIENCE,
+                _ => NEXT_SIGNER_AFTER,
             },
         }
     }

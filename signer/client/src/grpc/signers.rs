@@ -50,7 +50,7 @@ const BYTES_A_SECOND: usize = 1 << 20;
 /// A signed PSBT is as large as the request, and its signatures.
 const LARGEST_ANSWER: usize = LARGEST_REQUEST + (1 << 20);
 /// How long one of several signers may take to say whether it is ready.
-const LOOK: Duration = Duration::from_secs(2);
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Signers {
     /// Connects at the first call. Must be called inside a runtime.
@@ -191,7 +191,7 @@ impl Signers {
             match ask().await {
                 // If a call is given up while it connects, tonic hands that attempt's failure to the next call, however
                 // much later it comes.
-                Err(Error::Unavailable { .. }) if asked.elapsed() < LOOK => ask().await,
+                Err(Error::Unavailable { .. }) if asked.elapsed() < READY_TIMEOUT => ask().await,
                 answer => answer,
             }
         };
@@ -202,9 +202,9 @@ impl Signers {
             }
             return Ok(info);
         }
-        let answer = match tokio::time::timeout(LOOK, answer).await {
+        let answer = match tokio::time::timeout(READY_TIMEOUT, answer).await {
             Ok(answer) => answer.and_then(|info| self.must_be_ours(info)),
-            Err(_) => Err(Error::unavailable(format!("no answer within {LOOK:?}"))),
+            Err(_) => Err(Error::unavailable(format!("no answer within {READY_TIMEOUT:?}"))),
         };
         self.all[signer].is_ours.fetch_or(answer.is_ok(), Ordering::Relaxed);
         match &answer {

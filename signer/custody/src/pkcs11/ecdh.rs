@@ -109,7 +109,7 @@ pub fn fresh_key() -> Result<SecretKey, CustodyError> {
 const LEAST_ROUNDS: usize = 3;
 const MOST_ROUNDS: usize = 8;
 /// Measuring stops after this time, once `LEAST_ROUNDS` are done.
-const PATIENCE: Duration = Duration::from_millis(600);
+const MEASURING_TIME: Duration = Duration::from_millis(600);
 
 /// Measures both paces on this token, and chooses two calls at once if they take less than three quarters of the time.
 /// Needs two sessions.
@@ -129,7 +129,7 @@ pub fn measure(workers: &Workers, node_id: &PublicKey) -> Result<Pace, CustodyEr
             single = single.min(between - before);
             double = double.min(between.elapsed());
         }
-        if round >= LEAST_ROUNDS && started.elapsed() > PATIENCE {
+        if round >= LEAST_ROUNDS && started.elapsed() > MEASURING_TIME {
             break;
         }
     }

@@ -29,7 +29,7 @@ use super::{
 };
 
 /// How often to look for a newer primary.
-const LOOK: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Records in a database. Other signers may use it at the same time.
 pub struct PostgresStore {
@@ -136,7 +136,7 @@ impl PostgresStore {
             let servers = guard.servers.clone();
             runtime.spawn(async move {
                 loop {
-                    time::sleep(LOOK).await;
+                    time::sleep(POLL_INTERVAL).await;
                     // Seeing a newer timeline ends the sessions on older ones. Failures are reported by the calls.
                     let _ = holdfast_postgres::look(&servers).await;
                 }

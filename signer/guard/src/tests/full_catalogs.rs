@@ -22,7 +22,7 @@ use holdfast_signer_rules::{
 };
 
 use super::month::{MSAT, START_MS, decide, hash, invoice, open, setting};
-use crate::{EmbeddedStore, Guard, PATIENCE};
+use crate::{EmbeddedStore, Guard, STORE_TIMEOUT};
 
 /// The manual promises this many invoices a second for the default quota, and more in step with a larger one.
 const DEFAULT_RATE: u32 = 24;
@@ -70,7 +70,7 @@ fn round(guard: &Guard, first: u64, count: u64) -> Duration {
     decide(guard, invoices).unwrap();
     match guard.archive() {
         // It waits only briefly while the store replaces its log. The round lasts until the guard answers again.
-        Err(Error::Unavailable { .. }) if began.elapsed() > PATIENCE => decide(guard, |_| Ok(())).unwrap(),
+        Err(Error::Unavailable { .. }) if began.elapsed() > STORE_TIMEOUT => decide(guard, |_| Ok(())).unwrap(),
         archived => _ = archived.unwrap(),
     }
     began.elapsed()

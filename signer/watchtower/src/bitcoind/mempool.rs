@@ -7,7 +7,7 @@ use holdfast_bitcoind::{Method, Verdict, anchor_probe, strict_options};
 use holdfast_proto::error::Error;
 use serde_json::{Value, json};
 
-use super::{BATCH, Bitcoind, PATIENCE, Refusal, amount, number};
+use super::{BATCH, Bitcoind, CALL_TIMEOUT, Refusal, amount, number};
 
 /// bitcoind's answer to a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -38,10 +38,10 @@ impl Bitcoind {
         const METHOD: Method = Method::EstimateSmartFee;
         // By default, newer versions of Bitcoin Core answer with less if their mempool is cheap just now.
         let from_blocks = json!([6, "CONSERVATIVE", { "fee_rate_estimator": "block_policy" }]);
-        let mut estimate = self.ask(METHOD, from_blocks, PATIENCE)?;
+        let mut estimate = self.ask(METHOD, from_blocks, CALL_TIMEOUT)?;
         if estimate.is_err() {
             // Older versions have no other estimator, and take no options.
-            estimate = self.ask(METHOD, json!([6, "CONSERVATIVE"]), PATIENCE)?;
+            estimate = self.ask(METHOD, json!([6, "CONSERVATIVE"]), CALL_TIMEOUT)?;
         }
         // A bitcoind with `blocksonly` answers with an error.
         Ok(estimate.ok().and_then(|estimate| feerate(&estimate["feerate"])))
@@ -71,7 +71,7 @@ impl Bitcoind {
             let describe = |outpoint: &OutPoint| json!({ "txid": outpoint.txid.to_string(), "vout": outpoint.vout });
             let described: Vec<_> = outpoints.iter().map(describe).collect();
             // With `txospenderindex`, bitcoind would also name spenders in blocks, and answer in another order.
-            let answer = match self.ask(METHOD, json!([described, { "mempool_only": true }]), PATIENCE)? {
+            let answer = match self.ask(METHOD, json!([described, { "mempool_only": true }]), CALL_TIMEOUT)? {
                 Ok(answer) => answer,
                 // Versions before 31 have neither the index nor the option.
                 Err(_) => self.call(METHOD, json!([described]))?,
@@ -126,10 +126,10 @@ impl Bitcoind {
         const METHOD: Method = Method::SendRawTransaction;
         let raw = serialize_hex(transaction);
         // A package takes another way into the mempool.
-        let send_as_package = || self.ask(Method::SubmitPackage, json!([[raw], ANY_RATE]), PATIENCE);
-        let Err(refusal) = self.ask(METHOD, json!([raw, ANY_RATE]), PATIENCE)? else {
+        let send_as_package = || self.ask(Method::SubmitPackage, json!([[raw], ANY_RATE]), CALL_TIMEOUT);
+        let Err(refusal) = self.ask(METHOD, json!([raw, ANY_RATE]), CALL_TIMEOUT)? else {
             // With `privatebroadcast`, it only waits for Tor, and nothing could spend or replace it.
-            if self.ask(ENTRY, json!([transaction.compute_txid().to_string()]), PATIENCE)?.is_err() {
+            if self.ask(ENTRY, json!([transaction.compute_txid().to_string()]), CALL_TIMEOUT)?.is_err() {
                 // It may be in a block by now.
                 let _ = send_as_package()?;
             }
@@ -148,9 +148,9 @@ impl Bitcoind {
     /// Sends a transaction with the child that pays for it.
     pub(crate) fn send_both(&self, parent: &Transaction, child: &Transaction) -> Result<Sent, Error> {
         let package = [serialize_hex(parent), serialize_hex(child)];
-        let answer = match self.ask(Method::SubmitPackage, json!([package, ANY_RATE]), PATIENCE)? {
+        let answer = match self.ask(Method::SubmitPackage, json!([package, ANY_RATE]), CALL_TIMEOUT)? {
             // RPC_MISC_ERROR: versions before 28 take only the package.
-            Err(Refusal { code: -1, .. }) => self.ask(Method::SubmitPackage, json!([package]), PATIENCE)?,
+            Err(Refusal { code: -1, .. }) => self.ask(Method::SubmitPackage, json!([package]), CALL_TIMEOUT)?,
             answer => answer,
         };
         if answer.is_ok_and(|answer| answer["package_msg"] == "success") {

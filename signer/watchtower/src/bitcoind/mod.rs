@@ -71,7 +71,7 @@ const CALLS: [Method; 12] = [
     Method::SubmitPackage,
 ];
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// For the call that shows whether bitcoind answers at all.
 const TIP_PATIENCE: Duration = Duration::from_secs(10);
 /// Reading all unspent outputs of the main network takes minutes.
@@ -177,7 +177,7 @@ impl Bitcoind {
         let mut forbidden = vec![];
         for method in CALLS {
             // bitcoind checks its whitelist first. It then rejects the unknown parameter, so the call does nothing.
-            match self.rpc.call(PATIENCE, method, json!({ "is_allowed": true })) {
+            match self.rpc.call(CALL_TIMEOUT, method, json!({ "is_allowed": true })) {
                 Err(Failure::Forbidden(_)) => forbidden.push(method),
                 answer => drop(self.answer(answer)?),
             }
@@ -197,7 +197,7 @@ impl Bitcoind {
     }
 
     fn call(&self, method: Method, parameters: Value) -> Result<Value, Error> {
-        self.call_within(method, parameters, PATIENCE)
+        self.call_within(method, parameters, CALL_TIMEOUT)
     }
 
     fn call_within(&self, method: Method, parameters: Value, patience: Duration) -> Result<Value, Error> {
@@ -214,7 +214,7 @@ impl Bitcoind {
         debug_assert!(CALLS.contains(&method), "add {method} to CALLS");
         let mut answers = Vec::new();
         for batch in parameters.collect::<Vec<_>>().chunks(BATCH) {
-            answers.extend(self.rpc.batch(PATIENCE, method, batch).map_err(|failure| self.away(failure))?);
+            answers.extend(self.rpc.batch(CALL_TIMEOUT, method, batch).map_err(|failure| self.away(failure))?);
         }
         answers.into_iter().map(|answer| self.answer(answer)).collect()
     }
