@@ -4,7 +4,7 @@
 //! The scanner walks from the first byte, field by field as LDK reads them, and steps over a peer's bytes by their length.
 //!
 //! Each layout names the `write` function of LDK that it follows: compare them when you update LDK. The crash harness
-//! scans everything that LDK writes there, and `fixtures` has a manager and a monitor that the release 88b5f24 stored.
+//! scans everything that LDK writes there, and `fixtures` has a manager and a monitor that version 0.1 stored.
 
 mod commitments;
 mod manager;

@@ -277,7 +277,7 @@ pub enum Effect {
         raw: Vec<u8>,
     },
     Deposit(Deposit),
-    /// A transaction leaves the wallet's records. Version 0.7 cannot use the database afterwards.
+    /// A transaction leaves the wallet's records.
     Settled(crate::SettledTransaction),
     /// A settled transaction returns to the wallet's records.
     Recalled(bitcoin::Txid),

@@ -85,7 +85,7 @@ fn list_shows_what_is_there_and_needs_no_secret() {
     assert!(site.ok(&["list", "--config", "token.toml"]).contains("UNREADABLE"));
     fs::remove_dir_all(site.path("file/guard")).unwrap();
     assert!(site.ok(&["list", "--config", "file.toml"]).contains("ABSENT"));
-    // The guard of 88b5f24, before the first start has converted it.
+    // The guard of version 0.1, before the first start has converted it.
     fs::write(site.path("file/guard.redb"), "").unwrap();
     let view = list(&site, "file");
     assert_eq!(view["guard"]["present"], true);

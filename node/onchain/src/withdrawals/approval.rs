@@ -105,7 +105,7 @@ impl Onchain {
                 }
                 state => this.answer(&request, state).await?,
             };
-            // The record is still open if a leader of release d57b3a5 has sent it.
+            // The record is still open if a leader of version 0.3 has sent it.
             let mark = |locked: &CommitLock<'_>| {
                 this.mark_sent(locked, &request.message.idempotency_key, sent.txid, sent.amount_sat, sent.fee_sat)
             };

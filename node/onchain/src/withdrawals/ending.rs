@@ -37,7 +37,7 @@ impl Onchain {
     pub async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
         self.calls.must_run()?;
         let key = &request.idempotency_key;
-        // A leader of release d57b3a5 sends a repeated request, and leaves its record open.
+        // A leader of version 0.3 sends a repeated request, and leaves its record open.
         if self.calls.reader().payment_key(key).await?.is_none() {
             self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
         }
@@ -69,7 +69,7 @@ impl Onchain {
         self.calls.committed().await?;
         self.restore.failed();
         self.restore.final_failure_with(self.must_have_searched()).await?;
-        // Only a leader of release d57b3a5 can have used the key of an open record.
+        // Only a leader of version 0.3 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {
             self.calls.queue().with_state(|locked| {

@@ -76,7 +76,7 @@ impl Withdrawal {
         }
     }
 
-    /// Uses up the key of a failed one. Release d57b3a5 reads no record, but refuses a key of another request.
+    /// Uses up the key of a failed one, so that a repeat is still refused after its record has been deleted.
     pub(crate) fn close_key(&self) -> Effect {
         let mark = failure_mark(&self.request);
         Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark }

@@ -334,7 +334,7 @@ impl Accepted {
             Some(entry) => {
                 Entry { record: Record { job, stage, amount_msat, since: since_epoch(), ..entry.record }, ..entry }
             }
-            // Release d57b3a5 has asked for the invoice.
+            // Version 0.3 has asked for the invoice.
             None => {
                 let max_fee_msat = route.max_total_routing_fee_msat.unwrap_or(default_max_fee_msat(amount_msat));
                 Entry::new(Record::new(job, stage, amount_msat, Budget { max_fee_msat, timeout: DEFAULT_RETRY_FOR }))

@@ -54,7 +54,7 @@ impl Outgoing {
         let amount = row.amount_msat.unwrap_or(0).to_be_bytes();
         let asked: Vec<&[u8]> = payee.iter().copied().chain([&amount[..]]).collect();
         let mut key = Key::parse(key, &asked)?;
-        // Release 88b5f24 did not cover a refund's expiry.
+        // Version 0.1 did not cover a refund's expiry.
         if let (PaymentKind::Refund, [kind, what, _]) = (row.kind, payee) {
             key = key.map(|key| key.formerly(&[kind, what, &amount]));
         }
@@ -67,7 +67,7 @@ impl Outgoing {
         Self { submission, ..self }
     }
 
-    /// Earlier releases covered an offer as it was spelled, and 88b5f24 without the note.
+    /// Earlier releases covered an offer as it was spelled, and version 0.1 without the note.
     pub fn formerly_offer(self, text: &str, note: &[u8]) -> Self {
         let (text, amount) = (text.as_bytes(), self.row.amount_msat.unwrap_or(0).to_be_bytes());
         let both = |key: Key| key.formerly(&[b"offer", text, note, &amount]).formerly(&[b"offer", text, &amount]);
@@ -255,7 +255,7 @@ impl Sending {
 
     /// Stores a payment that [lost commits](super::lost) may have paid. No check applies: a refusal would say "not paid".
     async fn enter_lost(&self, outgoing: &Outgoing, record: Record, place: &Arc<Place>) -> Result<(), Error> {
-        // A leader of version 0.5 sends nothing that is so old.
+        // Its real start is lost, so it counts as too old to be sent.
         let record = Record { may_be_paid: true, since: Duration::ZERO, ..record };
         let entry = Entry { due: Some(Instant::now()), ..Entry::new(record) };
         let enter = |locked: &CommitLock<'_>| {

@@ -129,7 +129,7 @@ impl Sending {
         Ok(())
     }
 
-    /// Drops the record of a payment that has ended under a leader of release d57b3a5, which knows no records.
+    /// Drops the record of a payment that has ended under a leader of version 0.3, which knows no records.
     async fn adopt(&self, id: [u8; 32], record: &Record) -> Result<(), Error> {
         let row = match &record.key {
             Some(key) => self.calls.reader().attempt(key).await?,

@@ -172,7 +172,7 @@ impl Sending {
         time: Time,
     ) -> Result<Option<Step>, NotSent> {
         let (mut route, (sent_msat, fee_msat)) = (self.route_of(transfer)?, record.in_flight_msat());
-        // A leader of release d57b3a5 may have sent HTLCs that the record lacks.
+        // A leader of version 0.3 may have sent HTLCs that the record lacks.
         if sent_msat > 0 && self.offered_msat(transfer.hash) > sent_msat + fee_msat {
             return Ok(Some(Step::Wait(Duration::from_secs(1))));
         }

@@ -31,7 +31,7 @@ pub fn bolt12_id(mut random: [u8; 32]) -> [u8; 32] {
     random
 }
 
-/// A further id for LDK. `None` for a BOLT 12 payment that release d57b3a5 has begun.
+/// A further id for LDK. `None` for a BOLT 12 payment that version 0.3 has begun.
 pub(crate) fn further_id(id: [u8; 32], hash: [u8; 32], mut random: [u8; 32]) -> Option<PaymentId> {
     let mark = if id == hash { OF_HASH } else { (bolt12_id(id) == id).then_some(OF_BOLT12)? };
     random[..16].copy_from_slice(&id[..16]);

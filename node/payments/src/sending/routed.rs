@@ -209,7 +209,7 @@ impl Sending {
         Ok(())
     }
 
-    /// The final row if a share has succeeded under a leader of release d57b3a5, which takes it for a payment of its own.
+    /// The final row if a share has succeeded under a leader of version 0.3, which takes it for a payment of its own.
     pub(super) async fn paid_meanwhile(&self, id: [u8; 32], record: &Record) -> Result<Option<PaymentChange>, Error> {
         for share in record.shares() {
             if let Some(row) = self.outbound_row(share.part.ldk_id).await?
@@ -231,7 +231,7 @@ impl Accepted {
     pub(super) fn end_shares(&self, locked: &CommitLock<'_>, id: [u8; 32], status: PaymentStatus) {
         let Some(record) = self.get(&id).map(|entry| entry.record) else { return };
         for share in record.shares() {
-            // A record that release d57b3a5 has outdated has no parts.
+            // A record that version 0.3 has outdated has no parts.
             let was_out = share.stage == Stage::Begun && (record.parts.is_empty() || !record.has_failed(share));
             match status == PaymentStatus::Succeeded && was_out {
                 true => self.settle_share(locked, share, share.cost_msat()),

@@ -32,7 +32,7 @@ pub struct Payer {
 
 enum Router {
     Ours(Box<Pathfinder>),
-    /// LDK's router and scorer with their defaults, used as release d57b3a5 does.
+    /// LDK's router and scorer with their defaults, used as version 0.3 does.
     Ldk(Box<ProbabilisticScorer<Arc<Graph>, &'static Silent>>),
     Lnd(Box<Lnd>),
 }

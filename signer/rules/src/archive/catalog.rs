@@ -199,7 +199,7 @@ fn find(books: &dyn Books, key: Key) -> Option<Found<'_>> {
 /// Returns the next batches of a record, by their last day.
 pub fn due(books: &dyn Books, bucket: u16) -> BTreeMap<u32, Entries> {
     let mut batches = BTreeMap::<u32, Entries>::new();
-    // Until the guard has purses, signers of version 0.5 may share it, and they know no catalogs.
+    // A guard of version 0.5 or earlier moves nothing to the archive until it has been given its purses.
     if books.purses().is_none() {
         return batches;
     }

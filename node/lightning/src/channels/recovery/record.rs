@@ -26,7 +26,7 @@ pub const CONFIRMATIONS: u32 = 6;
 pub(crate) const FINAL_AFTER: u32 = 2016;
 /// How many blocks are searched again, in case the chain was reorganised since.
 const REORGANISED: u32 = 24;
-/// Release 0.4 cannot start with a record that has more addresses, or a longer one.
+/// A backup may be forged, so a record keeps only this many of its addresses, and none that is overlong.
 pub(super) const MOST_ADDRESSES: usize = 32;
 const LONGEST_ADDRESS: usize = 300;
 

@@ -114,7 +114,7 @@ fn enter_if_paid(books: &mut dyn Books, hash: &Digest) {
 pub enum Ending {
     /// No part of it is left. The signer does not see a preimage that only the chain has revealed, so the leader shows it.
     Final { preimage: Option<Digest> },
-    /// A leader of version 0.5 or earlier releases a payment at its first preimage, while a part may still wait for its peer.
+    /// The leader has not said that all parts have ended, so one may still wait for its peer.
     PartsMayFollow,
 }
 
