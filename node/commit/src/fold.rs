@@ -17,7 +17,7 @@ use lightning::{
     },
 };
 
-use super::{checkpoints::is_open, encode::encode};
+use super::{checkpoints::is_open, encode::encode_monitor};
 
 /// `stored` must have seen its funding. `None` unless its updates end at `update_id`, and the channel stays open.
 pub(super) fn fold(stored: LoadedMonitor, update_id: u64, checkpoint: Option<(Header, u32)>) -> Option<Vec<u8>> {
@@ -38,7 +38,7 @@ pub(super) fn fold(stored: LoadedMonitor, update_id: u64, checkpoint: Option<(He
         copy.block_connected(&header, &[], height, &Inert, &Inert, &&Inert);
     }
     let is_quiet = is_open(&copy) && copy.get_and_clear_pending_monitor_events().is_empty();
-    (is_quiet && copy.get_latest_update_id() == update_id).then(|| encode(&copy, about))
+    (is_quiet && copy.get_latest_update_id() == update_id).then(|| encode_monitor(&copy, about))
 }
 
 pub(super) fn read_copy(mut bytes: &[u8]) -> Option<ChannelMonitor<InMemorySigner>> {

@@ -27,7 +27,7 @@ use lightning::{
 
 use super::{
     checkpoints::{self, is_open},
-    encode::encode,
+    encode::{encode, encode_monitor},
     fold::fold,
     queue::CommitQueue,
     trim::trim,
@@ -138,7 +138,7 @@ impl BufferedPersister {
         let channel_id = monitor.channel_id();
         self.note_funding(monitor);
         let before = self.stored(&channel_id);
-        let bytes = encode(monitor, before.whole_bytes);
+        let bytes = encode_monitor(monitor, before.whole_bytes);
         let is_confirmed =
             || before.open_at.is_some() || EncodedMonitor::parse(&bytes).is_some_and(|it| it.has_seen_funding());
         let takes_checkpoints = bytes.len() >= self.schedule.large_bytes && is_open(monitor) && is_confirmed();
@@ -157,7 +157,7 @@ impl BufferedPersister {
     /// Has the store write LDK's own monitor after the next commit. All its updates must have been pushed.
     fn write_later<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
         let channel_id = monitor.channel_id();
-        let bytes = encode(monitor, self.stored(&channel_id).whole_bytes);
+        let bytes = encode_monitor(monitor, self.stored(&channel_id).whole_bytes);
         // The store may drop the snapshot, so no checkpoint can rely on it.
         let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at: None };
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);

@@ -30,7 +30,7 @@ use holdfast_encoding::{Commitments, Trimmed, is_commitment};
 use holdfast_model::{Folded, MovedCommitments};
 use lightning::{chain::channelmonitor::ChannelMonitor, sign::ecdsa::EcdsaChannelSigner};
 
-use super::{encode::encode, fold::read_copy};
+use super::{encode::encode_monitor, fold::read_copy};
 
 /// A confirmed commitment whose HTLCs may have moved out of its monitor.
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +46,7 @@ pub fn lacks<'a, S: EcdsaChannelSigner>(
 ) -> Option<Lack> {
     let funding = || monitor.get_funding_txo().into_bitcoin_outpoint();
     let tx = txs.into_iter().find(|tx| is_commitment(tx) && tx.input[0].previous_output == funding())?;
-    let number = Commitments::parse(&encode(monitor, 0))?.lacks(tx)?;
+    let number = Commitments::parse(&encode_monitor(monitor, 0))?.lacks(tx)?;
     Some(Lack { txid: tx.compute_txid(), number })
 }
 

@@ -3,7 +3,7 @@
 //! This stores nothing. If the leader dies before it has written the monitor, the next one meets the same block.
 
 use bitcoin::BlockHash;
-use holdfast_commit::{encode::encode, trim::Lack};
+use holdfast_commit::{encode::encode_monitor, trim::Lack};
 use holdfast_encoding::{Commitments, empty_entry, find_entry};
 use holdfast_model::{MonitorKey, Reader, Recalled};
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
@@ -37,7 +37,8 @@ pub(super) async fn recall(
         return Ok(());
     };
     let read = || {
-        let bytes = Commitments::parse(&encode(monitor, 0)).and_then(|commitments| commitments.with_entry(&entry));
+        let bytes =
+            Commitments::parse(&encode_monitor(&*monitor, 0)).and_then(|commitments| commitments.with_entry(&entry));
         <(BlockHash, ChannelMonitor<_>)>::read(&mut &bytes.ok_or(DecodeError::InvalidValue)?[..], (keys, keys))
     };
     (_, *monitor) = block_in_place(read).map_err(|error| LoadError::Monitor { channel: channel.to_string(), error })?;

@@ -9,14 +9,14 @@ use std::{
 };
 
 use bitcoin::{BlockHash, secp256k1::PublicKey};
-use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
+use holdfast_commit::{encode::encode_monitor, kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_proto::node::v1;
 use holdfast_requests::clock::unix_now;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use lightning::{
     chain::{channelmonitor::ChannelMonitor, transaction::OutPoint},
     ln::types::ChannelId,
-    util::ser::{ReadableArgs, Writeable},
+    util::ser::ReadableArgs,
 };
 
 use super::{history::History, recovery::record, unfunded::Unfunded};
@@ -206,7 +206,7 @@ impl ChannelBackups {
         if let Some(keys_id) = known.get(&channel_id) {
             return Some(*keys_id);
         }
-        let bytes = monitor.encode();
+        let bytes = encode_monitor(monitor, 0);
         let recording = KeysIdRecorder::new(&*self.keys);
         let read =
             <(BlockHash, ChannelMonitor<RemoteChannelSigner>)>::read(&mut bytes.as_slice(), (&*self.keys, &recording));

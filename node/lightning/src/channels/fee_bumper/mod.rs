@@ -29,6 +29,7 @@ use std::{
 
 use bitcoin::{Amount, OutPoint, Transaction, Txid};
 use holdfast_chain::FeeEstimates;
+use holdfast_commit::encode::encode_monitor;
 use holdfast_commit::{broadcaster::BufferedBroadcaster, events::LockedEventHandler, queue::CommitLock};
 use holdfast_encoding::EncodedMonitor;
 use holdfast_gossip::Logger;
@@ -43,7 +44,6 @@ use lightning::{
     events::{EventsProvider, bump_transaction::BumpTransactionEvent},
     ln::types::ChannelId,
     sign::HTLCDescriptor,
-    util::ser::Writeable,
 };
 use tokio::sync::Notify;
 
@@ -206,9 +206,8 @@ impl FeeBumper {
             let on_close = balances.iter().filter(|balance| matches!(balance, Balance::ClaimableOnChannelClose { .. }));
             let has_htlcs = fees.is_urgent.get();
             let offered = match has_htlcs && on_close.clone().next().is_some() {
-                true => {
-                    EncodedMonitor::parse(&monitor.encode()).and_then(|encoded| encoded.commitments.offered_htlcs())
-                }
+                true => EncodedMonitor::parse(&encode_monitor(&*monitor, 0))
+                    .and_then(|encoded| encoded.commitments.offered_htlcs()),
                 false => None,
             };
             let balance_sat = on_close.map(Balance::claimable_amount_satoshis).sum();
