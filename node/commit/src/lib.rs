@@ -30,3 +30,4 @@ mod upcoming;
 mod update_counts;
 #[cfg(test)]
 mod update_tests;
+mod used_ids;

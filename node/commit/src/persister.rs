@@ -246,6 +246,7 @@ impl BufferedPersister {
 
 impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
     fn persist_new_channel(&self, _name: MonitorName, monitor: &ChannelMonitor<S>) -> ChannelMonitorUpdateStatus {
+        self.queue.used_ids.add([monitor.channel_id()]);
         let ack = (monitor.channel_id(), monitor.get_latest_update_id());
         self.push(self.whole(monitor), Some(ack), vec![])
     }

@@ -23,6 +23,7 @@ use super::{
     linger::Linger,
     unrevoked::UnrevokedHtlcs,
     update_counts::UpdateCounts,
+    used_ids::UsedIds,
 };
 
 /// How long the row of a successful payment waits for its channel's next commit. A nearby peer answers sooner.
@@ -50,6 +51,7 @@ pub struct CommitQueue {
     pub(super) signer: OnceLock<Arc<Steps>>,
     pub unrevoked: UnrevokedHtlcs,
     pub update_counts: UpdateCounts,
+    pub used_ids: UsedIds,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -127,6 +129,7 @@ impl Default for CommitQueue {
             signer: OnceLock::new(),
             unrevoked: UnrevokedHtlcs::default(),
             update_counts: UpdateCounts::default(),
+            used_ids: UsedIds::default(),
         }
     }
 }

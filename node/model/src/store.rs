@@ -83,6 +83,8 @@ pub struct Loaded {
     pub continued: HashMap<MonitorKey, Vec<(u64, Vec<u8>)>>,
     /// Everything written with [`KvWrite`](crate::KvWrite), on the shelves whose version is new to the reader.
     pub kv: HashMap<KvKey, Vec<u8>>,
+    /// The monitors that are no longer loaded, because their channels are resolved.
+    pub archived: Vec<MonitorKey>,
     /// Deposits that may still change.
     pub deposits: Vec<Deposit>,
     /// All that the store has. Whatever is not listed is gone.

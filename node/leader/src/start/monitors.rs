@@ -80,6 +80,10 @@ impl<S: EcdsaChannelSigner + Send> WarmMonitors<S> {
         loaded.versions.monitors.retain(|key, _| self.0.get(key).is_some_and(Result::is_ok));
     }
 
+    pub(super) fn keys(&self) -> impl Iterator<Item = &MonitorKey> {
+        self.0.keys()
+    }
+
     /// Why a takeover would fail on one of them.
     pub fn damage(&self) -> Option<&LoadError> {
         self.0.values().find_map(|read| read.as_ref().err())

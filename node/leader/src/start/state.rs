@@ -36,7 +36,10 @@ use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys, v1::Progress};
 use holdfast_wallet::{Destinations, Wallet};
 use lightning::{
     chain::{BestBlock, Listen},
-    ln::channelmanager::{ChainParameters, ChannelManagerReadArgs},
+    ln::{
+        channelmanager::{ChainParameters, ChannelManagerReadArgs},
+        types::ChannelId,
+    },
     sign::NodeSigner,
     util::config::UserConfig,
 };
@@ -114,6 +117,7 @@ impl NodeState {
         let Sources { caches, deposit_confirmations, progress, .. } = sources;
         let records = warm.few_records();
         let queue = Arc::new(CommitQueue::load(&records)?);
+        queue.used_ids.add(loaded.archived.iter().chain(warm.monitors.keys()).map(|key| ChannelId(key.0)));
         let kv = Arc::new(BufferedKv::with_sorted(queue.clone(), warm.kv));
         let restore = Arc::new(Restore::load(kv.clone(), progress));
         if let Some(why) = restore.behind() {

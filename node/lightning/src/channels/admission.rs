@@ -66,7 +66,7 @@ impl ChannelEvents {
         }
         let channels = self.manager.list_channels();
         // LDK keeps ids apart only for each peer. Our records and calls would take the new channel for the other one.
-        let is_taken = self.monitors.get_monitor(*temporary).is_ok()
+        let is_taken = self.queue.used_ids.has(temporary)
             || channels.iter().any(|channel| channel.channel_id == *temporary)
             || self.screeners.has(temporary);
         let holdings = Holdings {

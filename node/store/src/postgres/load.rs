@@ -22,14 +22,14 @@ pub(super) async fn load(config: &PgConfig, known: &Versions) -> Result<Result<L
 
 pub(super) async fn whole(client: &Client, known: &Versions) -> Result<Result<Loaded, StoreError>, Failure> {
     client.batch_execute(SNAPSHOT).await?;
-    let (changes, manager, deposits, orphan) =
-        try_join!(changes(client, known), manager(client), deposits(client), orphan(client))?;
+    let (changes, manager, archived, deposits, orphan) =
+        try_join!(changes(client, known), manager(client), archived(client), deposits(client), orphan(client))?;
     client.batch_execute("COMMIT").await?;
     if let Some(channel) = orphan {
         return Ok(Err(StoreError::Damaged(format!("the monitor of channel {} is missing", hex::encode(channel)))));
     }
     let manager = manager.join(&changes.versions);
-    Ok(manager.map(|manager| Loaded { manager, deposits, ..changes }))
+    Ok(manager.map(|manager| Loaded { manager, archived, deposits, ..changes }))
 }
 
 /// The monitors, records and chunks that differ from the `known` ones. Call it in a [`SNAPSHOT`].
@@ -111,6 +111,11 @@ async fn fulls(client: &Client, keys: &[MonitorKey]) -> Result<Vec<(MonitorKey, 
     let rows =
         client.query("SELECT channel_id, bytes FROM holdfast.monitors WHERE channel_id = ANY ($1)", &[&keys]).await?;
     rows.into_iter().map(|row| Ok((versions::key(&row)?, row.try_get(1)?))).collect()
+}
+
+async fn archived(client: &Client) -> Result<Vec<MonitorKey>, Failure> {
+    let rows = client.query("SELECT channel_id FROM holdfast.monitors WHERE archived_at IS NOT NULL", &[]).await?;
+    rows.iter().map(versions::key).collect()
 }
 
 type Updates = HashMap<MonitorKey, Vec<(u64, Vec<u8>)>>;

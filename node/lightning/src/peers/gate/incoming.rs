@@ -175,8 +175,11 @@ where
     }
 
     fn handle_funding_created(&self, their_node_id: PublicKey, msg: &msgs::FundingCreated) {
-        self.manager.handle_funding_created(their_node_id, msg);
         let channel = ChannelId::v1_from_funding_txid(msg.funding_txid.as_ref(), msg.funding_output_index);
+        if self.queue.used_ids.has(&channel) {
+            return self.manager.abandon(&their_node_id, &msg.temporary_channel_id, "another channel has had this id");
+        }
+        self.manager.handle_funding_created(their_node_id, msg);
         // Only for channels that exist: otherwise a stranger could keep the mutex busy.
         if self.manager.closing_state(&their_node_id, &channel) != ClosingState::Unknown {
             self.queue.with_state(|locked| (self.on_funding)(locked, (their_node_id, channel)));

@@ -84,6 +84,10 @@ impl ChannelView for Manager {
         *self.state.lock().unwrap() = ClosingState::Initiated;
         Ok(())
     }
+
+    fn abandon(&self, _: &PublicKey, _: &ChannelId, _: &str) {
+        self.hears.lock().unwrap().push("abandon");
+    }
 }
 
 impl BaseMessageHandler for Manager {

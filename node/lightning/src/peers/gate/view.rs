@@ -35,6 +35,8 @@ pub trait ChannelView {
     /// Begins a cooperative close, at a fee rate in satoshi per 1000 weight units if one is given. The peer must have
     /// resumed the channel.
     fn close(&self, peer: &PublicKey, channel: &ChannelId, feerate: Option<u32>) -> Result<(), APIError>;
+    /// Drops a channel that has no funding output yet, and tells the peer why. Leaves any other channel alone.
+    fn abandon(&self, peer: &PublicKey, channel: &ChannelId, why: &str);
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,6 +112,13 @@ impl<CM: AChannelManager> ChannelView for CM {
 
     fn close(&self, peer: &PublicKey, channel: &ChannelId, feerate: Option<u32>) -> Result<(), APIError> {
         self.get_cm().close_channel_with_feerate_and_script(channel, peer, feerate, None)
+    }
+
+    fn abandon(&self, peer: &PublicKey, channel: &ChannelId, why: &str) {
+        if !self.is_funded(peer, channel) {
+            // It fails only if there is no such channel.
+            let _ = self.get_cm().force_close_broadcasting_latest_txn(channel, peer, why.to_owned());
+        }
     }
 }
 
