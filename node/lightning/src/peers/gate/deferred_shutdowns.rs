@@ -35,13 +35,17 @@ impl DeferredShutdowns {
         self.deferred.remove(&(peer, channel)).map(|(msg, _)| msg)
     }
 
-    /// Takes out the messages of peers that have finished repeating older ones. `is_over` decides that for a peer whose
-    /// `shutdown` came at the given time.
-    pub fn take_due(&mut self, is_over: impl Fn(&PublicKey, Instant) -> bool) -> Vec<(PublicKey, msgs::Shutdown)> {
+    /// Takes out the messages of peers that have finished repeating older ones, unless their channel `must_wait`. `is_over`
+    /// decides the former for a peer whose `shutdown` came at the given time.
+    pub fn take_due(
+        &mut self,
+        is_over: impl Fn(&PublicKey, Instant) -> bool,
+        must_wait: impl Fn(&Address) -> bool,
+    ) -> Vec<(PublicKey, msgs::Shutdown)> {
         let repeating = &self.repeating;
-        let due = self
-            .deferred
-            .extract_if(.., |address, (_, since)| !repeating.contains(address) || is_over(&address.0, *since));
+        let due = self.deferred.extract_if(.., |address, (_, since)| {
+            (!repeating.contains(address) || is_over(&address.0, *since)) && !must_wait(address)
+        });
         due.map(|((peer, _), (msg, _))| (peer, msg)).collect()
     }
 

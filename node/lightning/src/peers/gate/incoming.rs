@@ -136,6 +136,10 @@ where
         if self.manager.closing_state(&their_node_id, &msg.channel_id) == ClosingState::Unknown {
             return;
         }
+        // It would release the peer's `shutdown`. No honest peer sends it, because the funder makes the first offer.
+        if self.lacks_confirmations(&(their_node_id, msg.channel_id)) {
+            return;
+        }
         let shutdown = self.shutdowns().take(their_node_id, msg.channel_id);
         if let Some(shutdown) = shutdown {
             self.show_shutdown(their_node_id, &shutdown);

@@ -205,12 +205,19 @@ where
         self.finished_closes.wait_for(&*self.manager, self.records(), (peer, channel))
     }
 
-    /// Passes LDK the deferred `shutdown`s of peers that have finished repeating older messages.
+    /// Passes LDK the deferred `shutdown`s of peers that have finished repeating older messages, once our funding has
+    /// its confirmations.
     fn show_shutdowns(&self) {
-        let due = self.shutdowns().take_due(|peer, since| self.hooks.has_repeated(peer, since));
+        let has_repeated = |peer: &PublicKey, since| self.hooks.has_repeated(peer, since);
+        let due = self.shutdowns().take_due(has_repeated, |address| self.lacks_confirmations(address));
         for (peer, msg) in due {
             self.show_shutdown(peer, &msg);
         }
+    }
+
+    /// Whether we fund the channel, and must not begin its close yet.
+    fn lacks_confirmations(&self, (peer, channel): &Address) -> bool {
+        self.manager.missing_confirmations(peer, channel) > Some(0)
     }
 
     /// Returns whether it has resumed any. The hooks must have seen all that LDK had to say at `now`.
@@ -248,6 +255,10 @@ where
     }
 
     fn show_shutdown(&self, peer: PublicKey, msg: &msgs::Shutdown) {
+        if self.manager.missing_confirmations(&peer, &msg.channel_id).is_some() {
+            // LDK counts a block before it passes it to the channels. Blocks are connected under this mutex.
+            self.queue.with_state(|_| ());
+        }
         if let Some(fees) = &self.close_fees {
             fees.raise_limit(&peer, &msg.channel_id);
         }

@@ -28,6 +28,7 @@ struct Manager {
     state: Mutex<ClosingState>,
     unacknowledged: AtomicBool,
     height: AtomicU32,
+    missing_confirmations: Mutex<Option<u32>>,
     /// A monitor update is under way: no channel can be closed.
     busy: AtomicBool,
 }
@@ -51,6 +52,10 @@ impl ChannelView for Manager {
 
     fn short_id(&self, _: &PublicKey, _: &ChannelId) -> Option<u64> {
         None
+    }
+
+    fn missing_confirmations(&self, _: &PublicKey, _: &ChannelId) -> Option<u32> {
+        *self.missing_confirmations.lock().unwrap()
     }
 
     fn unacknowledged_adds(&self, _: &PublicKey, _: &ChannelId) -> bool {
@@ -213,6 +218,7 @@ fn setup(state: ClosingState) -> Setup {
         state: Mutex::new(state),
         unacknowledged: AtomicBool::new(false),
         height: AtomicU32::new(100),
+        missing_confirmations: Mutex::default(),
         busy: AtomicBool::new(false),
     });
     let (queue, repeated) = (Arc::new(CommitQueue::default()), Repeated::default());
@@ -305,6 +311,19 @@ fn p2_a_message_waits_for_a_later_commit_and_the_next_ones_of_its_channel_wait_b
     setup.commit();
     assert_eq!(setup.out(), ["shutdown", "channel_reestablish"]);
     assert!(setup.out().is_empty());
+}
+
+#[test]
+fn p9_a_closing_signed_releases_no_shutdown_before_our_funding_has_its_confirmations() {
+    let setup = setup(ClosingState::Open);
+    *setup.manager.missing_confirmations.lock().unwrap() = Some(1);
+    setup.gate.handle_shutdown(peer(), &shutdown(CHANNEL));
+    setup.gate.handle_closing_signed(peer(), &closing_signed());
+    setup.out();
+    assert!(setup.heard().is_empty());
+    *setup.manager.missing_confirmations.lock().unwrap() = Some(0);
+    setup.out();
+    assert_eq!(setup.heard(), ["handle_shutdown"]);
 }
 
 #[test]

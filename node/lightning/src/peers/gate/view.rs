@@ -23,6 +23,10 @@ pub trait ChannelView {
     fn is_funded(&self, peer: &PublicKey, channel: &ChannelId) -> bool;
     /// `None` until the channel is both confirmed and ready.
     fn short_id(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u64>;
+    /// How many more confirmations a channel needs that we fund. `None` if the peer funds it, or if it is ready.
+    ///
+    /// LDK panics if such a channel gets its last confirmation during a monitor update, and a `shutdown` causes one.
+    fn missing_confirmations(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u32>;
     /// Whether no HTLC is pending in the channel.
     fn is_idle(&self, peer: &PublicKey, channel: &ChannelId) -> bool;
     /// Whether the peer has yet to acknowledge (`revoke_and_ack`) an HTLC that we added.
@@ -77,6 +81,12 @@ impl<CM: AChannelManager> ChannelView for CM {
         details(self, peer, channel).filter(|details| details.is_channel_ready)?.short_channel_id
     }
 
+    fn missing_confirmations(&self, peer: &PublicKey, channel: &ChannelId) -> Option<u32> {
+        let ours = details(self, peer, channel).filter(|it| it.is_outbound && it.funding_txo.is_some())?;
+        let missing = ours.confirmations_required?.saturating_sub(ours.confirmations.unwrap_or(0));
+        (!ours.is_channel_ready).then_some(missing)
+    }
+
     fn is_idle(&self, peer: &PublicKey, channel: &ChannelId) -> bool {
         details(self, peer, channel).as_ref().is_some_and(is_idle)
     }
@@ -111,6 +121,9 @@ impl<CM: AChannelManager> ChannelView for CM {
     }
 
     fn close(&self, peer: &PublicKey, channel: &ChannelId, feerate: Option<u32>) -> Result<(), APIError> {
+        if self.missing_confirmations(peer, channel) > Some(0) {
+            return Err(APIError::ChannelUnavailable { err: "its funding lacks confirmations".to_owned() });
+        }
         self.get_cm().close_channel_with_feerate_and_script(channel, peer, feerate, None)
     }
 
