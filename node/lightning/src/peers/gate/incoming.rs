@@ -183,7 +183,9 @@ where
         if self.queue.used_ids.has(&channel) {
             return self.manager.abandon(&their_node_id, &msg.temporary_channel_id, "another channel has had this id");
         }
+        self.unsigned_fundings.add((their_node_id, channel));
         self.manager.handle_funding_created(their_node_id, msg);
+        self.unsigned_fundings.forget_gone(&*self.manager, &their_node_id);
         // Only for channels that exist: otherwise a stranger could keep the mutex busy.
         if self.manager.closing_state(&their_node_id, &channel) != ClosingState::Unknown {
             self.queue.with_state(|locked| (self.on_funding)(locked, (their_node_id, channel)));
@@ -191,6 +193,9 @@ where
     }
 
     fn handle_channel_ready(&self, their_node_id: PublicKey, msg: &msgs::ChannelReady) {
+        if self.unsigned_fundings.has(&(their_node_id, msg.channel_id)) {
+            return self.disconnect((their_node_id, msg.channel_id), "channel_ready came before funding_signed");
+        }
         let is_live = self.is_live(their_node_id, msg.channel_id);
         if !is_live && self.manager.closing_state(&their_node_id, &msg.channel_id) != ClosingState::Unknown {
             self.live().insert((their_node_id, msg.channel_id));

@@ -41,6 +41,7 @@ mod pending_channels;
 pub mod policies;
 mod splicing;
 pub mod unanswered;
+mod unsigned_fundings;
 mod view;
 
 use std::{
@@ -80,6 +81,7 @@ use self::{
     pending_channels::PendingChannels,
     policies::Policies,
     unanswered::Unanswered,
+    unsigned_fundings::UnsignedFundings,
     view::ChannelView,
 };
 use super::storage::PeerStorage;
@@ -110,6 +112,7 @@ pub struct MessageGate<CM: Deref> {
     pub unanswered: Arc<Unanswered>,
     pub peer_errors: Arc<PeerErrors>,
     pending: Mutex<PendingChannels>,
+    unsigned_fundings: UnsignedFundings,
     close_again: CloseAgain,
     finished_closes: FinishedCloses,
     /// The channels of connected peers: all channels of a peer that has resumed one, and each channel that became
@@ -152,6 +155,7 @@ where
             unanswered: Arc::default(),
             peer_errors: Arc::default(),
             pending: Mutex::default(),
+            unsigned_fundings: UnsignedFundings::default(),
             close_again: CloseAgain::default(),
             finished_closes: FinishedCloses::default(),
             live: Mutex::default(),
@@ -296,6 +300,7 @@ where
         events.iter_mut().for_each(parking::conceal);
         events.iter_mut().for_each(|event| early_signatures::ask_only_when_ready(&*self.manager, event));
         events.iter().for_each(|event| self.fee_changes().answered(event));
+        events.iter().for_each(|event| self.unsigned_fundings.saw(event));
         if let Some(fees) = &self.close_fees {
             fees.limit_offers(&mut events);
         }

@@ -327,6 +327,34 @@ fn p9_a_closing_signed_releases_no_shutdown_before_our_funding_has_its_confirmat
 }
 
 #[test]
+fn p9_no_connection_passes_a_channel_ready_before_our_funding_signed() {
+    let setup = setup(ClosingState::Open);
+    let signature = Signature::from_compact(&[1; 64]).unwrap();
+    setup.gate.handle_funding_created(
+        peer(),
+        &msgs::FundingCreated {
+            temporary_channel_id: OTHER,
+            funding_txid: bitcoin::hashes::Hash::from_byte_array(CHANNEL.0),
+            funding_output_index: 0,
+            signature,
+        },
+    );
+    assert_eq!(setup.heard(), ["handle_funding_created"]);
+    let ready =
+        msgs::ChannelReady { channel_id: CHANNEL, next_per_commitment_point: peer(), short_channel_id_alias: None };
+    for _ in 0..2 {
+        setup.gate.handle_channel_ready(peer(), &ready);
+        assert!(setup.heard().is_empty() && setup.gate.is_dismissed(&peer()));
+        setup.gate.peer_disconnected(peer());
+    }
+    let msg = msgs::FundingSigned { channel_id: CHANNEL, signature };
+    setup.say(MessageSendEvent::SendFundingSigned { node_id: peer(), msg });
+    setup.gate.get_and_clear_pending_msg_events();
+    setup.gate.handle_channel_ready(peer(), &ready);
+    assert_eq!(setup.heard(), ["handle_channel_ready"]);
+}
+
+#[test]
 fn ldk_sees_no_backup_of_a_peer_without_a_channel() {
     for (state, heard) in [(ClosingState::Unknown, &[][..]), (ClosingState::Open, &["handle_peer_storage"])] {
         let setup = setup(state);
