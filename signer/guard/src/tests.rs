@@ -92,7 +92,8 @@ pub(super) fn register() -> Step {
 
 pub(super) fn sign(number: u64, content: u8) -> Step {
     let commitment = Commitment { content: Bytes([content; 32]), txid: Bytes([content; 32]) };
-    Step::SignCounterparty { funding: funding(), number, point: Bytes([3; 33]), commitment, money: Money::default() }
+    let point = Bytes([3 + number as u8; 33]);
+    Step::SignCounterparty { funding: funding(), number, point, commitment, money: Money::default() }
 }
 
 fn validate(number: u64) -> Step {

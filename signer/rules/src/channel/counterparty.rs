@@ -41,6 +41,11 @@ pub(super) fn sign(
     if number >= after(side.revoked) + 2 {
         return Rule::CommitmentNumber.refuse(format!("commitment {} is not revoked yet", after(side.revoked)));
     }
+    // One secret cannot revoke two commitments. The node would take another secret for that of the first, and could not punish it.
+    if let Some((other, _)) = side.points.iter().find(|(of, known)| **of != number && **known == point) {
+        return Rule::CommitmentNumber
+            .refuse(format!("commitment {number} has the same point as commitment {other}: force-close the channel"));
+    }
     check_first(number, money.htlcs.len())?;
     close::check_open(state)?;
     state.sightings.check_unspent(Place::Commitment(Side::Counterparty, number))?;

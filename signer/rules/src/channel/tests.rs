@@ -285,6 +285,21 @@ fn each_broken_rule_is_named() {
     assert_eq!(dance.op(validate(-1, 0)), Err(Rule::CommitmentRepeat));
 }
 
+/// The node would accept a decoy's secret for the first commitment, and so a payment that the peer can take back.
+#[test]
+fn p4_no_point_serves_two_commitments_of_the_peer() {
+    let mut dance = Dance::new();
+    let second = |point| Step::SignCounterparty {
+        funding: outpoint(0),
+        number: 1,
+        point,
+        commitment: commitment(0, 0, 1, 0),
+        money: money(0),
+    };
+    assert_eq!(dance.ask(&second(point_of(secret(0)))), Err(Rule::CommitmentNumber));
+    assert_eq!(dance.ask(&second(point_of(secret(1)))), Ok(()));
+}
+
 #[test]
 fn numbers_begin_at_zero() {
     let mut dance = Dance { state: ChannelState::default() };
