@@ -45,6 +45,9 @@ use crate::{
 const HELD_MS: u64 = 15 * DAY_MS;
 /// The prefix that lnd and Core Lightning sign messages with.
 pub(super) const MESSAGE_PREFIX: &[u8] = b"Lightning Signed Message:";
+/// Gossip is signed over the same hash, without a prefix. From about 19,600 bytes on, a message with its prefix can be a valid
+/// node announcement.
+const MAX_MESSAGE_BYTES: usize = 19_000;
 
 impl<'a> Call<'a> {
     pub fn get_node_info(&mut self, _: v1::GetNodeInfoRequest) -> Result<Parsed<'a, v1::GetNodeInfoResponse>, Error> {
@@ -206,6 +209,11 @@ impl<'a> Call<'a> {
         request: v1::SignMessageRequest,
     ) -> Result<Parsed<'a, v1::SignMessageResponse>, Error> {
         let signer = self.signer;
+        let length = request.message.len();
+        if length > MAX_MESSAGE_BYTES {
+            let why = format!("must be at most {MAX_MESSAGE_BYTES} bytes, is {length}: sign its hash instead");
+            return Err(Error::misuse("message", why));
+        }
         let mut engine = sha256d::Hash::engine();
         engine.input(MESSAGE_PREFIX);
         engine.input(&request.message);

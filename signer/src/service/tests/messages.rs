@@ -23,6 +23,14 @@ fn p4_a_replica_signs_only_the_messages_that_an_operator_has_ordered() {
         assert_eq!(refused(sign(wrong)), "order");
     }
     sign(order(&operator, "yes", 600)).unwrap();
+    // A longer one could be a node announcement, whatever its order says.
+    let [longest, longer] = [19_000, 19_001].map(|length| {
+        let message = "x".repeat(length);
+        let order = order(&operator, &message, 600);
+        side.core.sign_message(&side.caller, v1::SignMessageRequest { term: 1, message: message.into(), order })
+    });
+    longest.unwrap();
+    assert!(matches!(longer, Err(Error::Misuse { field, .. }) if field == "message"));
 
     let revoke = v1::SetRevokedRequest { identity: operator.identity().to_string(), revoked: true };
     side.core.set_revoked(&Identity::new("test", Role::Operator, "security").unwrap(), revoke).unwrap();
