@@ -103,6 +103,7 @@ impl LightningNode {
             only_tor: outbound.is_only_tor(),
             leave_backup: parts.leave_backup,
             added: parts.peers,
+            zero_conf_peers: acceptance.zero_conf_peers.clone(),
         };
         let proofs = Proofs::new(&common.core, &resume, &channel_keys);
         let peers = PeerGroup::assemble(&common, resume, proofs, settings);

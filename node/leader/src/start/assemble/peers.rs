@@ -5,6 +5,7 @@ use std::{
     sync::Arc,
 };
 
+use bitcoin::secp256k1::PublicKey;
 use futures::future::BoxFuture;
 use holdfast_gossip::{funding::FundingOutputs, intake::Intake, message_turns::Turns};
 use holdfast_hub::{Hub, HubParts};
@@ -44,6 +45,7 @@ pub struct PeerSettings {
     pub leave_backup: bool,
     /// The peers that operators added.
     pub added: Vec<PeerRow>,
+    pub zero_conf_peers: BTreeSet<PublicKey>,
 }
 
 pub struct PeerGroup {
@@ -78,6 +80,7 @@ impl PeerGroup {
         let limits = routing.router.close_limits.clone();
         let max_htlcs = manager.get_current_config().channel_handshake_config.our_max_accepted_htlcs;
         let gate = gate.with_new_slots(move || limits.new_slots(max_htlcs));
+        let gate = gate.with_zero_conf_peers(settings.zero_conf_peers);
         let policies = Arc::new(Policies::new(manager.clone(), keys.clone(), kv.clone()));
         let gate = gate.with_policies(policies.clone());
         let gate = gate.on_funding({

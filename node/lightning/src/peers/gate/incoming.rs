@@ -20,7 +20,7 @@ use super::{
 
 /// The largest backup that LDK keeps for a peer.
 const MAX_PEER_STORAGE: usize = 1024;
-/// The confirmations that a channel of ours needs at least, unless its peer takes it with none.
+/// The confirmations that a channel of ours needs at least, unless a trusted peer takes it with none.
 const LEAST_DEPTH: u32 = lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 
 /// Passes messages on unchanged.
@@ -171,8 +171,9 @@ where
     /// LDK closes a ready channel as soon as the block with its funding is replaced, and LND is content with one block.
     fn handle_accept_channel(&self, their_node_id: PublicKey, msg: &msgs::AcceptChannel) {
         let mut msg = msg.clone();
-        if (1..LEAST_DEPTH).contains(&msg.common_fields.minimum_depth) {
-            msg.common_fields.minimum_depth = LEAST_DEPTH;
+        let depth = &mut msg.common_fields.minimum_depth;
+        if *depth > 0 || !self.zero_conf_peers.contains(&their_node_id) {
+            *depth = LEAST_DEPTH.max(*depth);
         }
         lower_slots(&mut msg.common_fields.max_accepted_htlcs, (self.new_slots)());
         self.manager.handle_accept_channel(their_node_id, &msg);

@@ -100,6 +100,8 @@ pub struct MessageGate<CM: Deref> {
     on_funding: OnFunding,
     /// Returns how many HTLCs we offer at most in a new channel.
     new_slots: Box<dyn Fn() -> u16 + Send + Sync>,
+    /// The peers who may make a channel of ours ready without confirmations.
+    zero_conf_peers: BTreeSet<PublicKey>,
     /// Whether the manager can park HTLCs. Otherwise, it would fail those with the mark.
     parks: bool,
     /// Messages that have left the manager, and that were not processed yet.
@@ -147,6 +149,7 @@ where
             policies: None,
             on_funding: Box::new(|_, _| ()),
             new_slots: Box::new(|| MOST_HTLCS),
+            zero_conf_peers: BTreeSet::new(),
             fresh: Mutex::default(),
             shutdowns: Mutex::default(),
             signatures: Mutex::default(),
@@ -183,6 +186,10 @@ where
     /// Limits the HTLCs that we offer in new channels. Without this, only their peers do.
     pub fn with_new_slots(self, slots: impl Fn() -> u16 + Send + Sync + 'static) -> Self {
         Self { new_slots: Box::new(slots), ..self }
+    }
+
+    pub fn with_zero_conf_peers(self, zero_conf_peers: BTreeSet<PublicKey>) -> Self {
+        Self { zero_conf_peers, ..self }
     }
 
     pub fn with_policies(self, policies: Arc<Policies>) -> Self {
