@@ -117,7 +117,7 @@ impl LightningNode {
         let returned_backups = channels::backups(&common, &peers, &history, &channel_keys);
         let backups = returned_backups.backups.clone();
         let channel_parts = ChannelParts { acceptance, reserve, ceiling_sat, history, backups, lost };
-        let (channels, channel_events) = channels::assemble(&common, &peers.dialer, channel_parts)?;
+        let (channels, channel_events) = channels::assemble(&common, &peers, channel_parts)?;
         let gateways = Arc::new(Gateways::new(common.calls.clone(), shared.kv.clone(), restore.clone(), parts.term));
         let (payments, payment_events) =
             Payments::load(&common.core.records, payment_parts(&common, &peers, &gateways, forwards))?;

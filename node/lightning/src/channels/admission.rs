@@ -23,7 +23,10 @@ use super::{
     screeners::Requested,
     user_id,
 };
-use crate::{peers::gate::fee_rates, precautions};
+use crate::{
+    peers::gate::{fee_rates, open_requests::OpenTerms},
+    precautions,
+};
 
 impl ChannelEvents {
     pub(super) fn requested(&self, asked: Requested) {
@@ -108,12 +111,24 @@ impl ChannelEvents {
         let id = user_id::new(&*self.keys);
         let handshake = ChannelHandshakeConfigUpdate { max_accepted_htlcs: Some(slots), ..Default::default() };
         let limits = Some(ChannelConfigOverrides { handshake_overrides: Some(handshake), update_overrides: None });
-        let accepted = with_slots(params.max_accepted_htlcs, slots, || match confirmations {
-            Confirmations::Awaited => self.manager.accept_inbound_channel(temporary, &peer, id, limits),
-            Confirmations::Zero => {
-                self.manager.accept_inbound_channel_from_trusted_peer_0conf(temporary, &peer, id, limits)
-            }
-        });
+        let accept = || {
+            with_slots(params.max_accepted_htlcs, slots, || match confirmations {
+                Confirmations::Awaited => self.manager.accept_inbound_channel(temporary, &peer, id, limits),
+                Confirmations::Zero => {
+                    self.manager.accept_inbound_channel_from_trusted_peer_0conf(temporary, &peer, id, limits)
+                }
+            })
+        };
+        let judged = OpenTerms {
+            capacity_sat,
+            push_msat: request.push_msat,
+            is_announced: request.is_announced,
+            kind: Some(request.kind.clone()),
+            params: params.clone(),
+        };
+        let Some(accepted) = self.open_requests.accept(&(peer, *temporary), judged, accept) else {
+            return self.abandon(*temporary, peer, "other terms came under the same id: ask again");
+        };
         let unconfirmed = confirmations == Confirmations::Zero;
         match accepted {
             Ok(()) => tracing::info!(%peer, capacity_sat, unconfirmed, "accepted a channel"),
@@ -145,7 +160,8 @@ impl ChannelEvents {
     }
 
     fn abandon(&self, channel: ChannelId, peer: PublicKey, why: &str) {
-        if let Err(error) = self.manager.force_close_broadcasting_latest_txn(&channel, &peer, why.to_owned()) {
+        let refuse = || self.manager.force_close_broadcasting_latest_txn(&channel, &peer, why.to_owned());
+        if let Err(error) = self.open_requests.refuse(&(peer, channel), refuse) {
             tracing::debug!(%channel, ?error, "the channel was gone already");
         }
     }

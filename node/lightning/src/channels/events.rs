@@ -29,7 +29,7 @@ use super::{
 };
 use crate::{
     ldk::{ChainMonitor, ChannelManager, Sweeper},
-    peers::dialer::Dialer,
+    peers::{dialer::Dialer, gate::open_requests::OpenRequests},
 };
 
 /// Handles LDK's events about channels.
@@ -53,6 +53,7 @@ pub struct ChannelEvents {
     pub router: Arc<Router>,
     pub screeners: Arc<Screeners>,
     pub reserve: ReservePolicy,
+    pub open_requests: Arc<OpenRequests>,
     pub open_limiter: Mutex<OpenLimiter>,
     pub metrics: NodeMetrics,
 }

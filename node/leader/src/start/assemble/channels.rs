@@ -42,7 +42,7 @@ pub struct ChannelParts {
 
 pub fn assemble(
     common: &Common,
-    dialer: &Arc<Dialer>,
+    peers: &PeerGroup,
     parts: ChannelParts,
 ) -> Result<(Arc<Channels>, ChannelEvents), StartError> {
     let Common { core, metrics, unfunded, calls, outcomes, .. } = common;
@@ -65,12 +65,13 @@ pub fn assemble(
         unfunded: unfunded.clone(),
         history,
         restore: restore.clone(),
-        dialer: dialer.clone(),
+        dialer: peers.dialer.clone(),
         backups,
         acceptance,
         router: routing.router.clone(),
         screeners: Arc::new(Screeners::load(kv.clone())),
         reserve,
+        open_requests: peers.open_requests.clone(),
         open_limiter: Mutex::default(),
         metrics: metrics.clone(),
     };

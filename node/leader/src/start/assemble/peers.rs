@@ -12,8 +12,8 @@ use holdfast_hub::{Hub, HubParts};
 use holdfast_lightning::peers::{
     dialer::Dialer,
     gate::{
-        MessageGate, close_fees::CloseFees, dust::DustLimits, peer_errors::PeerErrors, policies::Policies,
-        unanswered::Unanswered,
+        MessageGate, close_fees::CloseFees, dust::DustLimits, open_requests::OpenRequests, peer_errors::PeerErrors,
+        policies::Policies, unanswered::Unanswered,
     },
     handlers::{Handlers, OnionMessenger},
     next_node::NextNode,
@@ -55,6 +55,7 @@ pub struct PeerGroup {
     pub policies: Arc<Policies>,
     pub unanswered: Arc<Unanswered>,
     pub peer_errors: Arc<PeerErrors>,
+    pub open_requests: Arc<OpenRequests>,
     pub onion_messenger: Arc<OnionMessenger>,
     pub intake: Arc<Intake>,
     pub take_gossip: BoxFuture<'static, ()>,
@@ -96,6 +97,7 @@ impl PeerGroup {
             Intake::new(routing.graph.clone(), Box::new(move |id| Box::pin(outputs.clone().find(id))));
         let unanswered = gate.unanswered.clone();
         let peer_errors = gate.peer_errors.clone();
+        let open_requests = gate.open_requests.clone();
         let handlers = Handlers {
             manager: manager.clone(),
             gate: gate.with_storage(storage.clone()),
@@ -124,7 +126,19 @@ impl PeerGroup {
         dialer.add_all(&settings.added, &open, |channel| {
             chain_monitor.get_monitor(channel.channel_id).map_or(0, |monitor| monitor.get_latest_update_id())
         });
-        Self { hub, dialer, storage, policies, unanswered, peer_errors, onion_messenger, intake, take_gossip, features }
+        Self {
+            hub,
+            dialer,
+            storage,
+            policies,
+            unanswered,
+            peer_errors,
+            open_requests,
+            onion_messenger,
+            intake,
+            take_gossip,
+            features,
+        }
     }
 }
 

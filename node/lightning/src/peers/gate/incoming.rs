@@ -164,7 +164,10 @@ where
         if !self.is_dismissed(&their_node_id) {
             let mut msg = msg.clone();
             lower_slots(&mut msg.common_fields.max_accepted_htlcs, (self.new_slots)());
-            self.manager.handle_open_channel(their_node_id, &msg);
+            let pass_on = || self.manager.handle_open_channel(their_node_id, &msg);
+            if !self.open_requests.asked(their_node_id, &msg, pass_on) {
+                self.disconnect((their_node_id, msg.common_fields.temporary_channel_id), "too many open_channel");
+            }
         }
     }
 

@@ -7,7 +7,8 @@
 //! ([`parking`]). A burst of [`policies`] is signed in the background. The signer learns of a peer's [`claims`].
 //! The gate resumes [`pending_channels`] itself if their peer does not, and fails HTLCs whose [`final_hop`] would panic LDK.
 //! It disconnects a peer that proposes a fee rate below LDK's floor, over which LDK would close the channel. It does the
-//! same for [`peer_errors`] that a new connection fixes.
+//! same for [`peer_errors`] that a new connection fixes. While a channel opens, it guards against [`open_requests`] that
+//! replace each other, ids that were used before, and a `channel_ready` for [`unsigned_fundings`].
 //!
 //! LDK force-closes a channel as soon as the peer sends a value that it does not accept. The gate prevents that only where an
 //! honest peer sends such a value and the channel can continue. It cannot undo an update that the peer has signed, because
@@ -35,6 +36,7 @@ pub mod final_hop;
 mod finished_closes;
 pub mod hooks;
 mod incoming;
+pub mod open_requests;
 pub mod parking;
 pub mod peer_errors;
 mod pending_channels;
@@ -77,6 +79,7 @@ use self::{
     fee_changes::FeeChanges,
     finished_closes::FinishedCloses,
     hooks::{GateHooks, NoHooks},
+    open_requests::OpenRequests,
     peer_errors::PeerErrors,
     pending_channels::PendingChannels,
     policies::Policies,
@@ -113,6 +116,7 @@ pub struct MessageGate<CM: Deref> {
     claims: Mutex<Claims>,
     pub unanswered: Arc<Unanswered>,
     pub peer_errors: Arc<PeerErrors>,
+    pub open_requests: Arc<OpenRequests>,
     pending: Mutex<PendingChannels>,
     unsigned_fundings: UnsignedFundings,
     close_again: CloseAgain,
@@ -157,6 +161,7 @@ where
             claims: Mutex::default(),
             unanswered: Arc::default(),
             peer_errors: Arc::default(),
+            open_requests: Arc::default(),
             pending: Mutex::default(),
             unsigned_fundings: UnsignedFundings::default(),
             close_again: CloseAgain::default(),
@@ -432,6 +437,7 @@ where
         self.quiescent().retain(|(peer, _)| *peer != their_node_id);
         self.live().retain(|(peer, _)| *peer != their_node_id);
         self.manager.peer_disconnected(their_node_id);
+        self.open_requests.disconnected(&their_node_id);
         if !self.manager.channels_with(&their_node_id).is_empty() {
             self.hooks.disconnected(their_node_id);
         }
