@@ -71,12 +71,14 @@ impl Handlers {
         if matches!(message, ChannelMessage::ChannelReestablish(_)) {
             self.gate.message_received();
         }
-        if let ChannelMessage::ChannelUpdate(policy) = &message
-            && self.is_public_channel(&peer, policy.contents.short_channel_id)
+        if let ChannelMessage::ChannelUpdate(policy) = &message {
+            // About another peer's private channel, LDK would answer with an error that gives the channel away.
+            let Some(is_public) = self.is_public_channel(&peer, policy.contents.short_channel_id) else { return };
             // A forged policy for our side must not take the place of our own.
-            && (policy.contents.channel_flags & 1 == 0) == (peer.serialize() < self.node_id().serialize())
-        {
-            self.gossip.publish(Gossip::Policy((**policy).clone()));
+            if is_public && (policy.contents.channel_flags & 1 == 0) == (peer.serialize() < self.node_id().serialize())
+            {
+                self.gossip.publish(Gossip::Policy((**policy).clone()));
+            }
         }
         if let ChannelMessage::UpdateFailHTLC(failure) = &message {
             self.router.saw_failure(failure, || self.manager.list_channels_with_counterparty(&peer));
@@ -84,10 +86,14 @@ impl Handlers {
         message.deliver(peer, &self.gate);
     }
 
-    fn is_public_channel(&self, peer: &PublicKey, id: u64) -> bool {
+    /// Returns `None` if no channel with the peer has this id. The peer's own aliases do not count, because it could choose
+    /// the id of another channel.
+    fn is_public_channel(&self, peer: &PublicKey, id: u64) -> Option<bool> {
         self.short_ids.is_public(*peer, id, tokio::time::Instant::now(), || {
             let channels = self.manager.list_channels_with_counterparty(peer);
-            channels.iter().filter_map(|channel| Some((channel.short_channel_id?, channel.is_announced))).collect()
+            let real = channels.iter().filter_map(|channel| Some((channel.short_channel_id?, channel.is_announced)));
+            let aliases = channels.iter().filter_map(|channel| Some((channel.outbound_scid_alias?, false)));
+            real.chain(aliases).collect()
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Tells whether a short id is that of a public channel with a peer.
+//! Tells whether a short id is that of a channel with a peer, and whether it is public.
 //!
 //! A peer that connects repeats the policy of each channel, and LDK can only list all of them. So one list serves for a moment.
 
@@ -21,14 +21,14 @@ type Listed = BTreeMap<u64, bool>;
 pub struct ShortIds(Mutex<BTreeMap<PublicKey, (Instant, Listed)>>);
 
 impl ShortIds {
-    /// Calls `list` for the peer's channels, unless a recent list has the id.
-    pub fn is_public(&self, peer: PublicKey, id: u64, now: Instant, list: impl FnOnce() -> Listed) -> bool {
+    /// Returns `None` if no channel with the peer has the id. Calls `list` for those, unless a recent list has it.
+    pub fn is_public(&self, peer: PublicKey, id: u64, now: Instant, list: impl FnOnce() -> Listed) -> Option<bool> {
         // Each change is a single call.
         let lists = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = lists().get(&peer).filter(|(end, _)| now < *end).and_then(|(_, listed)| listed.get(&id).copied());
-        known.unwrap_or_else(|| {
+        known.or_else(|| {
             let listed = list();
-            let (is_public, mut lists) = (listed.get(&id) == Some(&true), lists());
+            let (is_public, mut lists) = (listed.get(&id).copied(), lists());
             lists.retain(|_, (end, _)| now < *end);
             lists.insert(peer, (now + KEPT, listed));
             is_public
@@ -46,10 +46,10 @@ mod tests {
     fn a_list_answers_only_for_its_peer_and_its_channels_and_not_for_long() {
         let ([peer, other], ids, now) =
             ([(); 2].map(|()| Keypair::random().public), ShortIds::default(), Instant::now());
-        assert!(ids.is_public(peer, 1, now, || [(1, true), (2, false)].into()));
-        assert!(!ids.is_public(peer, 2, now, || panic!("listed again")));
-        assert!(!ids.is_public(other, 1, now, Listed::new));
-        assert!(ids.is_public(peer, 3, now, || [(3, true)].into()), "a new channel");
-        assert!(!ids.is_public(peer, 3, now + KEPT, Listed::new), "a closed one");
+        assert_eq!(ids.is_public(peer, 1, now, || [(1, true), (2, false)].into()), Some(true));
+        assert_eq!(ids.is_public(peer, 2, now, || panic!("listed again")), Some(false));
+        assert_eq!(ids.is_public(other, 1, now, Listed::new), None);
+        assert_eq!(ids.is_public(peer, 3, now, || [(3, true)].into()), Some(true), "a new channel");
+        assert_eq!(ids.is_public(peer, 3, now + KEPT, Listed::new), None, "a closed one");
     }
 }
