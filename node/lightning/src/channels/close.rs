@@ -179,6 +179,7 @@ impl Channels {
 
     /// The script of an address to which the signer lets a close pay.
     fn destination(&self, address: &Address) -> Result<ShutdownScript, Error> {
+        let destination = shutdown_script(address)?;
         let script = address.script_pubkey();
         let has_bound = self.wallet.is_mine(&script) && block_in_place(|| self.keys.loss()).bound_sat.is_some();
         if !self.wallet.is_known_to_signer(&script, has_bound) {
@@ -191,9 +192,17 @@ impl Channels {
                 return Err(Error::refused(CLOSE_DESTINATION, why));
             }
         }
-        ShutdownScript::try_from(script)
-            .map_err(|_| Error::misuse("address", format!("{address} has a type that peers may refuse (BOLT 2)")))
+        Ok(destination)
     }
+}
+
+/// LDK also takes older kinds of addresses. But it may give them an output that is dust, and then force-closes.
+fn shutdown_script(address: &Address) -> Result<ShutdownScript, Error> {
+    let script = address.witness_program().and_then(|program| ShutdownScript::new_witness_program(&program).ok());
+    script.ok_or_else(|| {
+        let why = format!("{address} is no SegWit address: name one, or close into the wallet and send from there");
+        Error::misuse("address", why)
+    })
 }
 
 /// A request to close a channel.
@@ -292,6 +301,15 @@ mod tests {
     #[test]
     fn a_fee_rate_that_the_signers_would_refuse_begins_no_close() {
         assert_eq!([1000.0, 1000.5].map(|rate| parse(false, "", Some(rate)).is_ok()), [true, false]);
+    }
+
+    #[test]
+    fn a_close_pays_only_to_a_segwit_address() {
+        let script = Script::from_bytes(&[0x51]);
+        let segwit = Address::p2wsh(script, bitcoin::Network::Regtest);
+        assert_eq!(shutdown_script(&segwit).unwrap().into_inner(), segwit.script_pubkey());
+        let refused = shutdown_script(&Address::p2sh(script, bitcoin::Network::Regtest).unwrap());
+        assert!(matches!(refused, Err(Error::Misuse { field, .. }) if field == "address"));
     }
 
     #[test]
