@@ -160,12 +160,11 @@ impl Listen for Chain {
                 if let Some((header, height)) = self.catch_up.take_skipped() {
                     self.monitors.filtered_block_connected(&header, &[], height);
                 }
-                let mut closing = self.monitors.list_monitors();
-                closing.retain(|id| self.monitors.get_monitor(*id).is_ok_and(|one| reorganised::is_closing(&*one)));
-                self.monitors.blocks_disconnected(fork);
                 let logger = &self.events.channels.fee_bumper.logger;
-                for monitor in closing.into_iter().filter_map(|id| self.monitors.get_monitor(id).ok()) {
-                    reorganised::close_again(&*monitor, &self.broadcaster, &self.fees, logger);
+                for id in self.monitors.list_monitors() {
+                    if let Ok(monitor) = self.monitors.get_monitor(id) {
+                        reorganised::disconnect(&*monitor, fork, &self.broadcaster, &self.fees, logger);
+                    }
                 }
                 self.sweeper.blocks_disconnected(fork);
                 self.spends.blocks_disconnected(fork.height);

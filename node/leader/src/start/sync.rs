@@ -95,11 +95,7 @@ where
         if let Some((header, height)) = self.catch_up.take_skipped() {
             self.monitor.block_connected(&header, &[], height, broadcaster.clone(), fees.clone(), logger);
         }
-        let was_closing = reorganised::is_closing(self.monitor);
-        self.monitor.blocks_disconnected(fork, broadcaster.clone(), fees.clone(), logger);
-        if was_closing {
-            reorganised::close_again(self.monitor, broadcaster, fees, logger);
-        }
+        reorganised::disconnect(self.monitor, fork, broadcaster, fees, logger);
     }
 }
 

@@ -7,6 +7,7 @@ use std::ops::Deref;
 
 use lightning::{
     chain::{
+        BestBlock,
         chaininterface::{BroadcasterInterface, FeeEstimator},
         channelmonitor::{Balance, ChannelMonitor},
     },
@@ -20,14 +21,21 @@ pub fn is_closing<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>) -> bool {
     monitor.has_pending_claims() && monitor.get_claimable_balances().iter().any(is_unconfirmed)
 }
 
-/// Call it after blocks were undone, for a monitor that was closing before.
-pub fn close_again<S: EcdsaChannelSigner>(
+/// Undoes the monitor's blocks above `fork`.
+pub fn disconnect<S: EcdsaChannelSigner>(
     monitor: &ChannelMonitor<S>,
+    fork: BestBlock,
     broadcaster: &impl Deref<Target: BroadcasterInterface>,
     fees: &impl Deref<Target: FeeEstimator>,
     logger: &impl Deref<Target: Logger>,
 ) {
-    if !monitor.has_pending_claims() {
+    // A channel that was funded while a block came or went can have a monitor without that block. LDK would panic.
+    if monitor.current_best_block().height <= fork.height {
+        return;
+    }
+    let was_closing = is_closing(monitor);
+    monitor.blocks_disconnected(fork, &**broadcaster, &**fees, logger);
+    if was_closing && !monitor.has_pending_claims() {
         monitor.broadcast_latest_holder_commitment_txn(broadcaster, fees, logger);
     }
 }
