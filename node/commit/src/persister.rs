@@ -122,6 +122,17 @@ impl BufferedPersister {
         Self { queue, schedule, stored: Arc::default(), turns: Mutex::default() }
     }
 
+    /// Keeps the monitor's row, but has no later leader load it.
+    pub fn archive(&self, channel_id: ChannelId) {
+        self.stored.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
+        self.turns.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
+        for write in self.queue.close_records().forget(channel_id) {
+            self.queue.kv(write);
+        }
+        self.queue.kv(checkpoints::remove(channel_id));
+        self.push(MonitorWrite::Archive { key: MonitorKey(channel_id.0) }, None, vec![]);
+    }
+
     fn push(&self, write: MonitorWrite, ack: Option<(ChannelId, u64)>, asks: Vec<Ask>) -> ChannelMonitorUpdateStatus {
         self.queue.pending().add_monitor(write, ack, asks);
         self.queue.wake();
@@ -319,13 +330,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             MonitorName::V1Channel(funding) => ChannelId::v1_from_funding_outpoint(funding),
             MonitorName::V2Channel(channel_id) => channel_id,
         };
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
-        for write in self.queue.close_records().forget(channel_id) {
-            self.queue.kv(write);
-        }
-        self.queue.kv(checkpoints::remove(channel_id));
-        self.push(MonitorWrite::Archive { key: MonitorKey(channel_id.0) }, None, vec![]);
+        self.archive(channel_id);
     }
 }
 

@@ -333,15 +333,20 @@ impl RemoteKeys {
         Ok(answer)
     }
 
-    /// Returns the parameters of a channel's funding outputs, as the guard recorded them. Empty if it has no record.
-    /// Blocks.
-    pub fn recorded_parameters(&self, channel_keys_id: [u8; 32]) -> Result<Vec<ChannelTransactionParameters>, Error> {
+    /// Like [`Self::channel_state`], with the channel's parameters and our newest commitment.
+    pub fn whole_record(&self, channel_keys_id: [u8; 32]) -> Result<v1::GetChannelStateResponse, Error> {
         let request = v1::GetChannelStateRequest {
             channel_keys_id: channel_keys_id.to_vec(),
             with_parameters: true,
             more_keys_ids: vec![],
         };
-        let state = self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))?;
+        self.attempt("get_channel_state", |signer| signer.get_channel_state(request.clone()))
+    }
+
+    /// Returns the parameters of a channel's funding outputs, as the guard recorded them. Empty if it has no record.
+    /// Blocks.
+    pub fn recorded_parameters(&self, channel_keys_id: [u8; 32]) -> Result<Vec<ChannelTransactionParameters>, Error> {
+        let state = self.whole_record(channel_keys_id)?;
         let funding = |of: &v1::RegisteredFunding| {
             let outpoint = parse::outpoint("outpoint", parse::required("outpoint", &of.outpoint)?)?;
             parameters_to_ldk("parameters", parse::required("parameters", &of.parameters)?, outpoint)

@@ -44,7 +44,10 @@ use holdfast_requests::{
     spend::Requests,
 };
 use holdfast_signer_client::RemoteKeys;
-use lightning::{ln::channel_state::ChannelDetails, types::features::NodeFeatures};
+use lightning::{
+    ln::{channel_state::ChannelDetails, types::ChannelId},
+    types::features::NodeFeatures,
+};
 use tokio::task::block_in_place;
 
 /// A leader's node. Each of its public parts handles the operators' calls for one subject.
@@ -62,6 +65,8 @@ pub struct LightningNode {
     pub recoveries: Arc<Recoveries>,
     pub requests: Requests,
     pub routes: Routes,
+    /// The channels whose unreadable monitors this leader has archived. None of them ever held our money.
+    pub unreadable_monitors: Vec<ChannelId>,
     pub(crate) calls: Arc<Calls>,
     pub(crate) keys: Arc<RemoteKeys>,
     pub(crate) manager: Arc<ChannelManager>,

@@ -316,6 +316,7 @@ fn node(
         recoveries,
         requests: Requests::new(calls.queue().clone(), core.restore.clone(), quarantine.clone()),
         routes: Routes { manager: manager.clone(), router: routing.router.clone() },
+        unreadable_monitors: core.unreadable.clone(),
         calls: calls.clone(),
         keys: keys.clone(),
         manager: manager.clone(),

@@ -14,6 +14,12 @@ use super::load::LoadError;
 pub enum StartError {
     #[error("the stored node is damaged: {0}")]
     Load(#[from] LoadError),
+    #[error(
+        "the stored node is damaged: {cause}, and the node cannot start without it, because {why}. No replica watches \
+        the chain now. Keep the watchtower running, never delete the monitor's row, and follow \
+        docs/how-to/recover.md#a-stored-record-is-damaged"
+    )]
+    MonitorNeeded { cause: String, why: String },
     #[error("the stored node is damaged: {0} (table holdfast.kv, namespace `closing` or `closing-begun`)")]
     CloseRecord(#[from] CloseRecordError),
     #[error("the stored node is damaged: {0} (table holdfast.kv, namespace `funding`)")]

@@ -18,6 +18,7 @@ mod shared;
 mod state;
 mod stored;
 pub(crate) mod sync;
+mod unreadable;
 mod user_config;
 mod warm;
 

@@ -22,6 +22,7 @@ use lightning::{
         chaininterface::{BroadcasterInterface, ConfirmationTarget, FeeEstimator},
         channelmonitor::{Balance, ChannelMonitor, ChannelMonitorUpdate},
     },
+    ln::types::ChannelId,
     sign::{EntropySource, SignerProvider, ecdsa::EcdsaChannelSigner},
     util::{
         logger::Logger,
@@ -29,7 +30,7 @@ use lightning::{
     },
 };
 
-use super::load::LoadError;
+use super::{load::LoadError, unreadable::Unreadable};
 
 /// A monitor as of its last commit.
 pub struct ReadMonitor<S: EcdsaChannelSigner> {
@@ -84,13 +85,13 @@ impl<S: EcdsaChannelSigner + Send> WarmMonitors<S> {
         self.0.keys()
     }
 
-    /// Why a takeover would fail on one of them.
+    /// Why a takeover could not read one of them.
     pub fn damage(&self) -> Option<&LoadError> {
         self.0.values().find_map(|read| read.as_ref().err())
     }
 
     /// Applies the updates that have waited for the takeover. The channel signers must work by now.
-    pub fn take_over<B, F, L>(self, broadcaster: &B, fees: &F, logger: &L) -> Result<Vec<ReadMonitor<S>>, LoadError>
+    pub fn take_over<B, F, L>(self, broadcaster: &B, fees: &F, logger: &L) -> (Vec<ReadMonitor<S>>, Vec<Unreadable>)
     where
         B: Deref<Target: BroadcasterInterface>,
         F: Deref<Target: FeeEstimator>,
@@ -98,10 +99,14 @@ impl<S: EcdsaChannelSigner + Send> WarmMonitors<S> {
     {
         // Each takes kilobytes, so a growing list would copy and erase megabytes.
         let mut all = Vec::with_capacity(self.0.len());
-        for read in self.0.into_values() {
-            all.push(read?.update(|_| true, broadcaster, fees, logger)?);
+        let mut unreadable = Vec::new();
+        for (key, read) in self.0 {
+            match read.and_then(|read| read.update(|_| true, broadcaster, fees, logger)) {
+                Ok(read) => all.push(read),
+                Err(cause) => unreadable.push(Unreadable { channel: ChannelId(key.0), cause }),
+            }
         }
-        Ok(all)
+        (all, unreadable)
     }
 }
 

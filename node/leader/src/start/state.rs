@@ -56,6 +56,7 @@ use super::{
     shared::Shared,
     stored::{Memory, Records, Routing, WalletOptions, load_sweeper, open_wallet},
     sync::{MonitorParts, skip_to_checkpoints, sync, until_caught_up, until_reached},
+    unreadable::Unreadable,
     warm::Warm,
 };
 use crate::run::{listen::peer_of_unspent, signer_first::SignerFirst};
@@ -103,6 +104,8 @@ pub struct Core {
     pub manager: Arc<ChannelManager>,
     pub sweeper: Arc<Sweeper>,
     pub restore: Arc<Restore>,
+    /// The channels whose unreadable monitors this start has archived.
+    pub unreadable: Vec<ChannelId>,
 }
 
 impl NodeState {
@@ -141,7 +144,8 @@ impl NodeState {
         phases.end("tip");
 
         warm.keys.bind(keys);
-        let mut monitors = block_in_place(|| warm.monitors.take_over(broadcaster, fees, logger))?;
+        let (mut monitors, unreadable) = block_in_place(|| warm.monitors.take_over(broadcaster, fees, logger));
+        block_in_place(|| unreadable.iter().try_for_each(|monitor| monitor.must_be_empty(keys, &shared.kv)))?;
         let channel_keys: ChannelKeys = monitors.iter().map(|read| (read.monitor.channel_id(), read.keys_id)).collect();
         phases.end("read-monitors");
 
@@ -179,8 +183,15 @@ impl NodeState {
         let recent = CachedBlocks { source: &*shared.bitcoind, cache: &blocks };
         let encoded = loaded.manager.as_deref().and_then(EncodedManager::parse);
         let stored = loaded.manager.map(|bytes| (bytes, &monitors[..], &recent));
-        let manager =
-            Arc::new(channel_manager(&shared, &routing, &chain_monitor, restore.clone(), config, stored, tip).await?);
+        let manager = channel_manager(&shared, &routing, &chain_monitor, restore.clone(), config, stored, tip).await;
+        let manager = Arc::new(manager.map_err(|error| match unreadable.first() {
+            Some(monitor) => monitor.is_needed(format!("LDK does not load without it ({error})")),
+            None => error,
+        })?);
+        for Unreadable { channel, cause } in &unreadable {
+            tracing::error!(%channel, %cause, "archiving an unreadable monitor whose channel never held our money");
+            persister.archive(*channel);
+        }
         phases.end("read-manager");
         // Before a block can make a monitor sign its commitment.
         let resume = asking.await.unwrap_or_else(|error| resume_unwind(error.into_panic()))?;
@@ -241,7 +252,9 @@ impl NodeState {
         }
         keys.set_awaits_peers(restore.is_listening());
         queue.rebroadcast_closes();
-        let core = Core { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, restore };
+        let unreadable = unreadable.iter().map(|monitor| monitor.channel).collect();
+        let core =
+            Core { shared, records, wallet, memory, routing, chain_monitor, manager, sweeper, restore, unreadable };
         Ok(Self { core, journal: warm.journal, resume, channel_keys, source, headers, tip })
     }
 }

@@ -64,7 +64,8 @@ impl MonitorCopy {
             copy.follow(store);
             copy.keys.bind(keys);
             let sent = Recorded::default();
-            let read = copy.monitors.take_over(&&sent, &fees, &&TracingLogger).unwrap();
+            let (read, unreadable) = copy.monitors.take_over(&&sent, &fees, &&TracingLogger);
+            assert!(unreadable.is_empty());
             // Signatures are randomised, and no part of an id.
             (contents(&read), sent.0.into_inner().unwrap().iter().map(Transaction::compute_txid).collect::<Vec<_>>())
         });

@@ -9,7 +9,7 @@
 
 mod blob;
 mod book;
-pub(crate) mod entry;
+pub mod entry;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
