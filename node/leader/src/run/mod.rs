@@ -14,6 +14,7 @@ mod own_thread;
 mod passes;
 mod restore;
 pub mod signer_first;
+mod stranded;
 mod submissions;
 
 use std::{
@@ -46,7 +47,7 @@ use holdfast_requests::{
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
     ln::{channel_state::ChannelDetails, types::ChannelId},
-    types::features::NodeFeatures,
+    types::{features::NodeFeatures, payment::PaymentHash},
 };
 use tokio::task::block_in_place;
 
@@ -76,6 +77,7 @@ pub struct LightningNode {
     pub(crate) intake: Arc<Intake>,
     pub(crate) features: NodeFeatures,
     pub(crate) handled: Arc<handled::HandledBlocks>,
+    pub(crate) stranded: stranded::StrandedPayments,
 }
 
 /// The key of the signers' newest mark.
@@ -116,6 +118,11 @@ impl LightningNode {
     /// Blocks.
     pub fn slot_usage(&self) -> Vec<SlotUsage> {
         self.payments.forwards.screening.slots.usage(&*self.manager)
+    }
+
+    /// The payments that stay pending until the next takeover. Only repeated calls find them. Blocks.
+    pub fn stranded_payments(&self) -> Vec<PaymentHash> {
+        self.stranded.find(&self.manager, &self.monitors)
     }
 
     pub async fn release_quarantine(&self, request: v1::ReleaseQuarantineRequest) -> Result<v1::Quarantine, Error> {

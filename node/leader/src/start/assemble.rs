@@ -326,6 +326,7 @@ fn node(
         intake: intake.clone(),
         features: features.clone(),
         handled: Arc::default(),
+        stranded: Default::default(),
     })
 }
 
