@@ -207,7 +207,7 @@ async fn serve(config: NodeConfig, credentials: Credentials, name: String) -> Re
 }
 
 /// Stands by and leads until the replica has handed over. A signal asks for a handover as well; a second signal does
-/// not wait for it.
+/// not wait for it. Only after a signal is the end a success.
 async fn lead_until_told(
     replica: &Arc<Replica>,
     signals: &mut Signals,
@@ -220,7 +220,11 @@ async fn lead_until_told(
     };
     let mut running = std::pin::pin!(running);
     tokio::select! {
-        ended = &mut running => return over(ended),
+        ended = &mut running => {
+            let HandedOver { term } = over(ended)?;
+            let why = format!("has handed over term {term}: start this replica again, so that it stands by");
+            return Err(Failure { exit: replica::EXIT_AFTER_HANDOVER, why });
+        }
         Some(server) = servers.join_next() => {
             let why = match server {
                 Ok(Ok(())) => "a server ended unexpectedly".to_owned(),
@@ -232,7 +236,7 @@ async fn lead_until_told(
         signal = signals.next() => info!(signal, "shutting down; a leader hands over first"),
     }
     tokio::select! {
-        ended = &mut running => over(ended),
+        ended = &mut running => over(ended).map(drop),
         () = replica.shutdown() => Ok(()),
         signal = signals.next() => {
             warn!(signal, "exiting at once, without a handover");
@@ -244,15 +248,8 @@ async fn lead_until_told(
 /// How long the process waits for calls in flight before it exits.
 const GRACE: Duration = Duration::from_secs(5);
 
-fn over(ended: Result<Result<HandedOver, ReplicaError>, tokio::task::JoinError>) -> Result<(), Failure> {
-    match ended {
-        Ok(Ok(HandedOver { term })) => {
-            info!(term, "handed over; after a restart, this replica stands by");
-            Ok(())
-        }
-        Ok(Err(error)) => Err(error.into()),
-        Err(panic) => Err(Failure { exit: Exit::Software, why: panic.to_string() }),
-    }
+fn over(ended: Result<Result<HandedOver, ReplicaError>, tokio::task::JoinError>) -> Result<HandedOver, Failure> {
+    Ok(ended.map_err(|panic| Failure { exit: Exit::Software, why: panic.to_string() })??)
 }
 
 /// Why the program failed, and its exit code.

@@ -51,7 +51,7 @@ use holdfast_hub::FollowCalls;
 use holdfast_leader::{Assembled, LightningNode, NodeCommitter, Phases, StartError, Warm};
 use holdfast_model::{CommitError, Store};
 use holdfast_net::Instance;
-use holdfast_ops::{progress, telemetry};
+use holdfast_ops::{exit::Exit, progress, telemetry};
 use holdfast_proto::{
     error::Error,
     tls::{Credentials, TlsError},
@@ -157,6 +157,10 @@ pub enum ReplicaError {
 pub struct HandedOver {
     pub term: u64,
 }
+
+/// The exit code after a handover that no signal has asked for. After 0, a supervisor that restarts only failures would leave
+/// the replica down, although the node needs it as a standby, or as its next leader.
+pub const EXIT_AFTER_HANDOVER: Exit = Exit::Unavailable;
 
 impl Replica {
     /// Must be called on a multi-threaded runtime. Connects only to the bitcoinds yet.
@@ -265,8 +269,9 @@ impl Replica {
         Ok((leadership, info))
     }
 
-    /// Hands over the lead, if this replica has it. Call this before the process exits.
+    /// Hands over the lead, if this replica has it. Call this when a signal tells the process to stop.
     pub async fn shutdown(&self) {
+        IS_TOLD_TO_STOP.store(true, Ordering::SeqCst);
         if self.node().is_none() {
             self.announce_departure().await;
         } else if let Err(error) = self.hand_over().await {
@@ -440,19 +445,22 @@ fn commit_on_a_thread(
 
 /// Set once the last commit of a handover is durable. Nothing that the node does afterwards reaches a peer or the store.
 static HAS_HANDED_OVER: AtomicBool = AtomicBool::new(false);
+/// Set once a signal has asked the process to stop.
+static IS_TOLD_TO_STOP: AtomicBool = AtomicBool::new(false);
 /// After a handover, the process has this long to send its last answers before a stopped thread ends it.
 const LAST_ANSWERS: Duration = Duration::from_secs(2);
 
 /// Aborts the process, so that no destructor, exit handler or other thread can act in a term that is over.
 ///
 /// After a handover, requests that were still under way meet the next leader's term. That is no fault, so only their
-/// threads stop, and the process exits with 0.
+/// threads stop, and the process exits as after any handover.
 fn end(why: &dyn fmt::Display) -> ! {
     if HAS_HANDED_OVER.load(Ordering::SeqCst) {
         tracing::info!(%why, "dropping work that was under way during the handover");
         thread::sleep(LAST_ANSWERS);
         holdfast_ops::log::flush();
-        process::exit(0)
+        let exit = if IS_TOLD_TO_STOP.load(Ordering::SeqCst) { Exit::Ok } else { EXIT_AFTER_HANDOVER };
+        process::exit(exit as i32)
     }
     tracing::error!(%why, "stopping at once");
     holdfast_ops::log::flush();

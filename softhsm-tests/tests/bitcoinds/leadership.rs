@@ -30,7 +30,7 @@ async fn p7_a_bitcoind_that_lacks_the_funding_closes_no_channel_and_shuts_out_no
     scene.pay(&scene.alice().invoice(1_000_000, "without blocks").await.unwrap()).await.unwrap();
     second.start().await.unwrap();
     leads(&scene, second, term + 1).await;
-    assert!(first.process().wait_exit(PROMPT).unwrap().success(), "it must hand over in good order");
+    assert_eq!(first.process().wait_exit(PROMPT).unwrap().code(), Some(69), "it must hand over in good order");
 
     // It starts beside that bitcoind, and the lock is free.
     second.stop().unwrap();

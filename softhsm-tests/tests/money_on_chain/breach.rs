@@ -196,7 +196,7 @@ async fn p6_a_breach_is_punished_after_its_htlcs_have_left_memory() {
     let (leader, _) = scene.leader().await.unwrap();
     scene.bitcoind().mine(1).await.unwrap();
     leader.process().logged("a peer has published a revoked commitment", PROMPT).await.unwrap();
-    assert!(leader.process().wait_exit(PROMPT).unwrap().success());
+    assert_eq!(leader.process().wait_exit(PROMPT).unwrap().code(), Some(69));
     for amount_sat in [from_bob.amount_sat + 1, to_bob.amount_sat] {
         scene.unconfirmed_spender("justice", output_of(&breach, amount_sat)).await.unwrap();
     }

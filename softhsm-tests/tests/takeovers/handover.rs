@@ -26,7 +26,7 @@ async fn p3_handover_passes_the_lead_and_fails_no_payment() {
 
 /// Requests that are under way ask the signer after the next leader has raised the term.
 #[tokio::test(flavor = "multi_thread")]
-async fn p3_a_leader_that_hands_over_while_clients_make_invoices_exits_with_0() {
+async fn p3_a_leader_that_hands_over_while_clients_make_invoices_exits_with_69() {
     let scene = Scene::with_channels().await.unwrap();
     let (first, mut leader) = scene.leader().await.unwrap();
     let made = Cell::new(0);
@@ -46,7 +46,7 @@ async fn p3_a_leader_that_hands_over_while_clients_make_invoices_exits_with_0() 
     };
     let (refusals, ()) = tokio::join!(clients, handover);
 
-    assert_eq!(first.process().wait_exit(PROMPT).unwrap().code(), Some(0), "{}", first.process().log_tail(10));
+    assert_eq!(first.process().wait_exit(PROMPT).unwrap().code(), Some(69), "{}", first.process().log_tail(10));
     // A call that meets the closing connection gets no answer. Tonic then makes a status of its own, which has a source.
     let answers: Vec<_> = refusals.iter().filter(|status| std::error::Error::source(*status).is_none()).collect();
     assert!(!answers.is_empty() && answers.iter().all(|it| it.code() == tonic::Code::Unavailable), "{refusals:?}");

@@ -39,7 +39,7 @@ async fn a_lone_leader_restarts_once_when_80_mb_of_history_have_moved() {
     scene.mine(5).await.unwrap();
     let replica = scene.replicas()[0].process();
     replica.logged("to free the memory of the channels' history", PATIENCE).await.unwrap();
-    assert!(replica.wait_exit(PROMPT).unwrap().success());
+    assert_eq!(replica.wait_exit(PROMPT).unwrap().code(), Some(69));
     assert!(stored().await.len() < 20_000);
 
     scene.start_replicas().await.unwrap();
