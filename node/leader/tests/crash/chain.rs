@@ -256,6 +256,11 @@ impl Chain {
         outputs.filter(|(outpoint, _)| !self.spent.contains_key(outpoint)).map(|(_, output)| output.clone()).collect()
     }
 
+    /// The value of the unspent outputs whose script `is_owned`.
+    pub fn owned_sat(&self, is_owned: impl Fn(&ScriptBuf) -> bool) -> u64 {
+        self.unspent().iter().filter(|output| is_owned(&output.script_pubkey)).map(|output| output.value.to_sat()).sum()
+    }
+
     pub fn spender(&self, outpoint: &OutPoint) -> Option<&Transaction> {
         self.spent.get(outpoint).map(|txid| &self.known[txid].tx)
     }

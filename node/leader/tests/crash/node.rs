@@ -3,7 +3,7 @@
 use std::{cell::RefCell, sync::Arc};
 
 use bitcoin::{
-    Block, Network, Transaction,
+    Block, BlockHash, Network, Transaction,
     absolute::LockTime,
     secp256k1::{PublicKey, Secp256k1, Signing, Verification},
     transaction::Version,
@@ -25,10 +25,10 @@ use lightning::{
     onion_message::messenger::NullMessageRouter,
     routing::router::{InFlightHtlcs, Route, RouteParameters, Router},
     sign::{InMemorySigner, KeysManager, NodeSigner, Recipient, SignerProvider, ecdsa::EcdsaChannelSigner},
-    util::{config::UserConfig, persist::MonitorName},
+    util::{config::UserConfig, persist::MonitorName, ser::ReadableArgs},
 };
 
-use crate::log::Log;
+use crate::{log::Log, standby::Recorded};
 
 pub type DynBroadcaster = dyn BroadcasterInterface + Send + Sync;
 pub type DynFees = dyn FeeEstimator + Send + Sync;
@@ -137,6 +137,25 @@ impl Node {
     pub fn tick(&self) {
         self.manager.timer_tick_occurred();
         self.monitors.rebroadcast_pending_claims();
+    }
+
+    /// Returns what a copy of one of its monitors would send to close the channel. The commitment comes first.
+    pub fn close_with(&self, mut monitor: &[u8], fees: &impl FeeEstimator, log: &Log) -> Vec<Transaction> {
+        let keys = &*self.keys;
+        let (_, copy) = <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut monitor, (keys, keys)).unwrap();
+        let sent = Recorded::default();
+        copy.broadcast_latest_holder_commitment_txn(&&sent, &fees, &log);
+        let all = RefCell::new(sent.0.into_inner().unwrap());
+        let with_anchors = |event| {
+            if let Event::BumpTransaction(BumpTransactionEvent::ChannelClose { commitment_tx, .. }) = event {
+                all.borrow_mut().push(commitment_tx);
+            }
+            Ok(())
+        };
+        copy.process_pending_events(&&with_anchors, &log).unwrap();
+        let mut all = all.into_inner();
+        all.sort_by_key(|tx| !holdfast_encoding::is_commitment(tx));
+        all
     }
 
     /// Broadcasts a commitment with anchors, or its HTLC claims, without paying fees: the harness mines them anyway.

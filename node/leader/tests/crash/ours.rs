@@ -165,6 +165,16 @@ impl Ours {
         self.life.as_ref().unwrap()
     }
 
+    /// Lets LDK repeat the requests that the signer has put off, as the leader's timer does.
+    pub fn ask_signer_again(&self) {
+        if self.keys.remote.take_deferred() {
+            self.queue.with_state(|_| {
+                self.manager.signer_unblocked(None);
+                self.monitors.signer_unblocked(None);
+            });
+        }
+    }
+
     pub fn witness(&self) -> Witness {
         Witness { events: self.chain.events.clone(), seen: RefCell::default() }
     }

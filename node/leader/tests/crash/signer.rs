@@ -180,6 +180,11 @@ impl Signer {
         status.limits.iter().find(|limit| limit.name == "orders-by:one").unwrap().used_sat
     }
 
+    pub fn set_paused(&self, paused: bool) {
+        let operator = Identity::new("test", Role::Operator, "one").unwrap();
+        self.core.lock().unwrap().set_pause(&operator, v1::SetPauseRequest { paused }).unwrap();
+    }
+
     pub fn heard(&self) -> Arc<Heard> {
         self.heard.clone()
     }

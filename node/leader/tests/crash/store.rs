@@ -73,6 +73,18 @@ impl Memory {
         }
     }
 
+    /// Cuts a monitor's stored encoding in half, and returns what is left.
+    pub fn damage(&mut self, key: MonitorKey) -> Vec<u8> {
+        let monitor = self.monitors.get_mut(&key).unwrap();
+        monitor.full.truncate(monitor.full.len() / 2);
+        monitor.full.clone()
+    }
+
+    /// The encoding of a monitor that is archived.
+    pub fn archived(&self, key: MonitorKey) -> Option<&[u8]> {
+        self.monitors.get(&key).filter(|monitor| monitor.archived).map(|monitor| &monitor.full[..])
+    }
+
     pub fn compact(&mut self, snapshot: Snapshot) {
         let written = self.monitors[&snapshot.key].written;
         self.compacting.push((snapshot, written));
@@ -91,6 +103,8 @@ impl Memory {
                     let monitor = self.monitors.entry(*key).or_default();
                     (monitor.full, monitor.written) = (bytes.clone(), (self.commits, *update_id));
                     monitor.updates.retain(|(id, _)| id > update_id);
+                    // As in Postgres, a new channel takes over the row of an archived one with its id.
+                    monitor.archived = false;
                 }
                 MonitorWrite::Update { key, update_id, bytes } => match self.monitors.get_mut(key) {
                     Some(monitor) => monitor.updates.push((*update_id, bytes.clone())),
@@ -193,6 +207,7 @@ impl Memory {
 
     pub fn load(&self, known: &Versions) -> Loaded {
         let mut loaded = Loaded { manager: self.manager.clone(), ..Loaded::default() };
+        loaded.archived = self.monitors.iter().filter(|(_, monitor)| monitor.archived).map(|(key, _)| *key).collect();
         loaded.versions.shelves = self.shelves.iter().map(|(shelf, at)| (shelf.clone(), at.to_string())).collect();
         let is_new = |shelf: Shelf| known.shelves.get(&shelf) != loaded.versions.shelves.get(&shelf);
         loaded.kv = self.kv.clone().into_iter().filter(|(key, _)| is_new(Shelf::of(key))).collect();

@@ -1,6 +1,7 @@
 //! Three nodes, two links and one chain. A seed decides what happens to them.
 
 mod absences;
+mod bad_peers;
 mod batches;
 mod blocks;
 mod books;

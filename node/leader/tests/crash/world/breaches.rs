@@ -1,21 +1,15 @@
 //! A peer publishes a revoked commitment whose HTLCs have left our monitor.
 
-use std::{cell::RefCell, collections::BTreeMap, ops::Range, sync::Arc};
+use std::{collections::BTreeMap, ops::Range};
 
-use bitcoin::{Amount, BlockHash, ScriptBuf, Transaction, TxOut};
+use bitcoin::{Amount, ScriptBuf, Transaction, TxOut};
 use holdfast_commit::{persister::Schedule, queue::CommitLock};
 use holdfast_encoding::Commitments;
 use holdfast_model::{MonitorKey, Versions};
-use lightning::{
-    chain::channelmonitor::ChannelMonitor,
-    events::{Event, bump_transaction::BumpTransactionEvent},
-    ln::types::ChannelId,
-    sign::InMemorySigner,
-    util::ser::{ReadableArgs, Writeable},
-};
+use lightning::{ln::types::ChannelId, util::ser::Writeable};
 
 use super::{CloseOrder, ENDS, OURS, World};
-use crate::{commits::Order, figures::Plan, plan, standby::Recorded};
+use crate::{commits::Order, figures::Plan, plan};
 
 /// The HTLC that we offer the peer, and the one that it offers us.
 const HTLCS_SAT: [u64; 2] = [50_000, 60_000];
@@ -420,20 +414,6 @@ fn state(world: &World, id: ChannelId) -> State {
 }
 
 /// What a copy of the first peer's monitor sends to close its channel. The commitment comes first.
-fn publish(world: &World, mut monitor: &[u8]) -> Vec<Transaction> {
-    let (keys, log) = (&*world.peers[0].keys, Arc::new(world.log.clone()));
-    let (_, copy) = <(BlockHash, ChannelMonitor<InMemorySigner>)>::read(&mut monitor, (keys, keys)).unwrap();
-    let sent = Recorded::default();
-    copy.broadcast_latest_holder_commitment_txn(&&sent, &world.market, &log);
-    let all = RefCell::new(sent.0.into_inner().unwrap());
-    let with_anchors = |event| {
-        if let Event::BumpTransaction(BumpTransactionEvent::ChannelClose { commitment_tx, .. }) = event {
-            all.borrow_mut().push(commitment_tx);
-        }
-        Ok(())
-    };
-    copy.process_pending_events(&&with_anchors, &log).unwrap();
-    let mut all = all.into_inner();
-    all.sort_by_key(|tx| !holdfast_encoding::is_commitment(tx));
-    all
+pub(super) fn publish(world: &World, monitor: &[u8]) -> Vec<Transaction> {
+    world.peers[0].close_with(monitor, &*world.market, &world.log)
 }
