@@ -18,6 +18,7 @@ mod interval;
 pub mod kv;
 mod linger;
 mod messages;
+pub mod penalties;
 pub mod persister;
 pub mod policy_signatures;
 pub mod queue;

@@ -20,7 +20,7 @@ use lightning::{
         chainmonitor::Persist,
         channelmonitor::{ChannelMonitor, ChannelMonitorUpdate},
     },
-    ln::types::ChannelId,
+    ln::{chan_utils::CommitmentTransaction, types::ChannelId},
     sign::ecdsa::EcdsaChannelSigner,
     util::persist::MonitorName,
 };
@@ -130,6 +130,7 @@ impl BufferedPersister {
             self.queue.kv(write);
         }
         self.queue.kv(checkpoints::remove(channel_id));
+        self.queue.kv(self.queue.least_penalties.forget(channel_id));
         self.push(MonitorWrite::Archive { key: MonitorKey(channel_id.0) }, None, vec![]);
     }
 
@@ -143,6 +144,13 @@ impl BufferedPersister {
     fn note_funding<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) {
         let funding = monitor.get_funding_txo().into_bitcoin_outpoint();
         self.queue.close_records().watch(monitor.channel_id(), funding);
+    }
+
+    /// Call it before you push the write that has this commitment of the peer, so that no commit has only the write.
+    fn count_penalty<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, commitment: &CommitmentTransaction) {
+        let write =
+            self.queue.least_penalties.count(monitor.channel_id(), commitment, &monitor.channel_type_features());
+        self.queue.pending().kv.extend(write);
     }
 
     fn whole<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>) -> MonitorWrite {
@@ -258,6 +266,9 @@ impl BufferedPersister {
 impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
     fn persist_new_channel(&self, _name: MonitorName, monitor: &ChannelMonitor<S>) -> ChannelMonitorUpdateStatus {
         self.queue.used_ids.add([monitor.channel_id()]);
+        if let Some(first) = monitor.initial_counterparty_commitment_tx() {
+            self.count_penalty(monitor, &first);
+        }
         let ack = (monitor.channel_id(), monitor.get_latest_update_id());
         self.push(self.whole(monitor), Some(ack), vec![])
     }
@@ -289,6 +300,11 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         self.note_funding(monitor);
         let bytes = encode(update, Self::USUAL_UPDATE_BYTES);
         let asks = asks(monitor, update, &bytes);
+        for ask in &asks {
+            if let Ask::Signatures(theirs) = ask {
+                self.count_penalty(monitor, &theirs.transaction);
+            }
+        }
         if let Some(signer) = self.queue.signer() {
             // LDK may force-close the channel before the next commit.
             signer.expect(&asks);

@@ -21,6 +21,7 @@ use tracing::Span;
 use super::{
     close_records::{CloseRecordError, CloseRecords},
     linger::Linger,
+    penalties::LeastPenalties,
     unrevoked::UnrevokedHtlcs,
     update_counts::UpdateCounts,
     used_ids::UsedIds,
@@ -52,6 +53,7 @@ pub struct CommitQueue {
     pub unrevoked: UnrevokedHtlcs,
     pub update_counts: UpdateCounts,
     pub used_ids: UsedIds,
+    pub least_penalties: LeastPenalties,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -130,6 +132,7 @@ impl Default for CommitQueue {
             unrevoked: UnrevokedHtlcs::default(),
             update_counts: UpdateCounts::default(),
             used_ids: UsedIds::default(),
+            least_penalties: LeastPenalties::default(),
         }
     }
 }
@@ -137,7 +140,11 @@ impl Default for CommitQueue {
 impl CommitQueue {
     /// `kv` is the store's content at the start.
     pub fn load(kv: &HashMap<KvKey, Vec<u8>>) -> Result<Self, CloseRecordError> {
-        Ok(Self { close_records: CloseRecords::load(kv)?, ..Self::default() })
+        Ok(Self {
+            close_records: CloseRecords::load(kv)?,
+            least_penalties: LeastPenalties::load(kv),
+            ..Self::default()
+        })
     }
 
     /// The signer's client, whose facts are part of each commit.

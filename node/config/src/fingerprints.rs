@@ -45,6 +45,7 @@ impl NodeConfig {
         all.add("channels.accept_unscreened", channels.accept_unscreened);
         all.add_set("channels.allowed_peers", &channels.allowed_peers);
         all.add_set("channels.zero_conf_peers", &channels.zero_conf_peers);
+        all.add_set("channels.burn_exempt_peers", &channels.burn_exempt_peers);
 
         // If each replica announces where it listens itself, the address also leads to whichever leads.
         let own = SocketAddress::from(peers.listen);

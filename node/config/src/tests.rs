@@ -132,6 +132,7 @@ fn an_error_says_what_is_wrong() {
         ("#alias = \"holdfast\"", "alias = \"a name of more than thirty-two bytes\"", "32 bytes"),
         ("#max_capacity_sat = 1000000000", "max_capacity_sat = 100", "is more than max_capacity_sat"),
         ("#zero_conf_peers = []", "zero_conf_peers = [\"bob\"]", "`bob` is not a node id"),
+        ("#burn_exempt_peers = []", "burn_exempt_peers = [\"eve\"]", "`eve` is not a node id"),
         ("#color = \"#1f6f54\"", "color = \"green\"", "#rrggbb"),
         ("#announce = []", "announce = [\"nowhere\"]", "nowhere"),
         ("#mode = \"onion\"", "mode = \"all\"", "needs socks"),

@@ -19,13 +19,13 @@ const MAX_HINTS: usize = 3;
 /// A public channel is announced at six confirmations, and the announcement needs time to spread.
 const KNOWN_DEPTH: u32 = 7;
 
-pub fn route_hints(
-    channels: &[ChannelDetails],
+pub fn route_hints<'a>(
+    channels: impl IntoIterator<Item = &'a ChannelDetails>,
     amount_msat: Option<u64>,
     router: &Router,
     us: PublicKey,
 ) -> Vec<RouteHint> {
-    let mut candidates: Vec<_> = channels.iter().filter_map(Candidate::of).collect();
+    let mut candidates: Vec<_> = channels.into_iter().filter_map(Candidate::of).collect();
     candidates.retain(|channel| !router.avoids(&channel.hop.src_node_id));
     if candidates.iter().any(|channel| !channel.is_known) {
         let graph = router.graph.read_only();

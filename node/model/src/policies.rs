@@ -36,6 +36,10 @@ pub struct Acceptance {
     /// trusted not to. They also count as allowed.
     #[serde(deserialize_with = "node_ids")]
     pub zero_conf_peers: BTreeSet<PublicKey>,
+    /// Peers that may pay us their whole balance, even if an old commitment would burn it as fees. These peers are trusted
+    /// not to publish one. That gives them no other right.
+    #[serde(deserialize_with = "node_ids")]
+    pub burn_exempt_peers: BTreeSet<PublicKey>,
 }
 
 impl Acceptance {
@@ -72,6 +76,7 @@ impl Default for Acceptance {
             accept_unscreened: true,
             allowed_peers: BTreeSet::new(),
             zero_conf_peers: BTreeSet::new(),
+            burn_exempt_peers: BTreeSet::new(),
         }
     }
 }

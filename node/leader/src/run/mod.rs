@@ -33,7 +33,11 @@ use holdfast_lightning::{
 };
 use holdfast_model::{Effect, KvKey, Receipt, storable};
 use holdfast_onchain::Onchain;
-use holdfast_payments::{Payments, forwarding::slots::SlotUsage, routes::Routes};
+use holdfast_payments::{
+    Payments,
+    forwarding::{burn_limit::StrandedBalance, slots::SlotUsage},
+    routes::Routes,
+};
 use holdfast_proto::{
     error::Error,
     node::{count, timestamp, v1},
@@ -123,6 +127,12 @@ impl LightningNode {
     /// The payments that stay pending until the next takeover. Only repeated calls find them. Blocks.
     pub fn stranded_payments(&self) -> Vec<PaymentHash> {
         self.stranded.find(&self.manager, &self.monitors)
+    }
+
+    /// Returns the channels in which the burn limit strands a part of the peer's balance. Blocks.
+    pub fn stranded_balances(&self) -> Vec<StrandedBalance> {
+        let burn_limit = &self.payments.forwards.screening.burn_limit;
+        self.manager.list_channels().iter().filter_map(|it| burn_limit.stranded(self.calls.queue(), it)).collect()
     }
 
     pub async fn release_quarantine(&self, request: v1::ReleaseQuarantineRequest) -> Result<v1::Quarantine, Error> {

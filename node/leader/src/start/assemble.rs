@@ -24,7 +24,7 @@ use holdfast_onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced};
 use holdfast_payments::{
     Payments,
     assemble::PaymentParts,
-    forwarding::{forwards::Forwards, screening::Screening},
+    forwarding::{burn_limit::BurnLimit, forwards::Forwards, screening::Screening},
     routes::Routes,
 };
 use holdfast_requests::{gateways::Gateways, metrics::NodeMetrics, spend::Requests};
@@ -89,7 +89,9 @@ impl LightningNode {
     /// node only talks to bitcoind and the signer.
     pub async fn assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
         let NodeParts { sources, announcement, outbound, metrics, acceptance, reserve, ceiling_sat, .. } = parts;
-        let forwards = Arc::new(Forwards::new(Screening::new(acceptance.max_forward_percent, metrics.clone())));
+        let burn_limit = BurnLimit::new(acceptance.burn_exempt_peers.clone());
+        let screening = Screening::new(acceptance.max_forward_percent, burn_limit, metrics.clone());
+        let forwards = Arc::new(Forwards::new(screening));
         let state =
             NodeState::load(sources, user_config(&acceptance), forwards.clone(), &*parts.reader, phases).await?;
         let NodeState { core, journal, resume, channel_keys, source, headers, tip } = state;

@@ -50,6 +50,7 @@ pub struct Surroundings {
     pub bitcoind: Bitcoinds,
     pub fees: Arc<FeeEstimates>,
     pub zero_conf_peers: BTreeSet<PublicKey>,
+    pub burn_exempt_peers: BTreeSet<PublicKey>,
     pub monitor_writes: Schedule,
     /// The last report that the signers have acknowledged.
     pub progress: Arc<Mutex<Progress>>,
@@ -98,7 +99,7 @@ fn counted(metrics: &NodeMetrics) -> u64 {
 
 impl Ours {
     pub fn start(around: &Surroundings, keys: Keys, store: &Memory, standby: Standby, order: Order) -> Self {
-        let Surroundings { bitcoind, fees, zero_conf_peers, monitor_writes, progress } = around;
+        let Surroundings { bitcoind, fees, zero_conf_peers, burn_exempt_peers, monitor_writes, progress } = around;
         let Standby { mut warm, copy, headers, blocks } = standby;
         let life = Life::begin(bitcoind.runtime.handle());
         bitcoind.show();
@@ -132,6 +133,7 @@ impl Ours {
             acceptance: Acceptance {
                 max_push_sat: 1_000_000,
                 zero_conf_peers: zero_conf_peers.clone(),
+                burn_exempt_peers: burn_exempt_peers.clone(),
                 ..Acceptance::default()
             },
             reserve: ReservePolicy { fee_rate_sat_per_vb: 300, htlcs_per_channel: 2, per_channel_sat: None },

@@ -256,6 +256,7 @@ impl World {
             bitcoind: Bitcoinds::start(&chain),
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),
             zero_conf_peers: BTreeSet::new(),
+            burn_exempt_peers: BTreeSet::new(),
             monitor_writes: match plan.large_monitors {
                 true => Schedule { updates: 10, blocks: 5, large_bytes: 0, ..Schedule::default() },
                 false => Schedule::default(),

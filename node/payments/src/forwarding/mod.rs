@@ -3,6 +3,7 @@
 //! Uses neither `sending` nor `receiving`.
 
 mod absent;
+pub mod burn_limit;
 pub mod closed;
 pub(crate) mod failures;
 pub mod forwards;

@@ -40,6 +40,7 @@ use lightning::{
 use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
 use super::{
+    burn_limit::BurnLimit,
     failures::{FailureLimit, HtlcCounts},
     next_channel::NextChannels,
     onward::Onward,
@@ -68,12 +69,13 @@ pub struct Screening {
     pub onward: Onward,
     pub slots: KnownSlots,
     pub failures: FailureLimit,
+    pub burn_limit: BurnLimit,
 }
 
 impl Screening {
-    pub fn new(percent: u8, metrics: NodeMetrics) -> Self {
+    pub fn new(percent: u8, burn_limit: BurnLimit, metrics: NodeMetrics) -> Self {
         let (deciding, due, senders, searching, onward, slots, failures) = Default::default();
-        Self { percent, metrics, deciding, due, senders, searching, onward, slots, failures }
+        Self { percent, metrics, deciding, due, senders, searching, onward, slots, failures, burn_limit }
     }
 
     /// Runs until dropped. It begins with the HTLCs that the last leader has left.
@@ -136,7 +138,7 @@ impl Screening {
         !covers.contains(&Cover::Unknown)
     }
 
-    /// Fails and removes the HTLCs that the operator's settings or the [`FailureLimit`] rule out.
+    /// Fails and removes the HTLCs that the operator's settings, the [`BurnLimit`] or the [`FailureLimit`] rule out.
     fn apply_limits(
         &self,
         parked: &mut Vec<(Parked, Forward)>,
@@ -156,10 +158,16 @@ impl Screening {
         in_flight.leaving(&channels, &ids).into_iter().for_each(|next| next_channels.add(next));
         let mut headroom = in_flight.headroom(&channels, &ids, &our_hashes(manager), self.percent);
         let mut counts = HtlcCounts::of(channels.iter().map(|(channel, _)| channel));
+        let listed = channels.iter().map(|(channel, _)| channel);
+        let beyond_burn_limit: HashSet<_> =
+            listed.filter(|it| self.burn_limit.is_exceeded(queue, it)).map(|it| it.channel_id).collect();
         let mut deposits = HashMap::new();
         let mut refusal = |htlc: &mut Parked, forward: &Forward| {
             if !switch::is_on(kv) {
                 return Some("disabled");
+            }
+            if beyond_burn_limit.contains(&htlc.channel) {
+                return Some("burn");
             }
             let hash = forward.payment_hash;
             if *deposits.entry(hash).or_insert_with(|| self.may_be_deposit(hash, &channels, &ids, height)) {

@@ -118,12 +118,11 @@ impl Receiving {
             registered.map_err(|()| Error::misuse("amount_msat", "exceeds 21 million bitcoin"))?;
         let sign = || {
             if !request.only_given_hints {
-                hints.extend(route_hints(
-                    &self.backlog.channels.since(place.entered, || self.manager.list_channels()),
-                    amount_msat,
-                    &self.router,
-                    self.keys.node_id(),
-                ));
+                let channels = self.backlog.channels.since(place.entered, || self.manager.list_channels());
+                let burn_limit = &self.forwards.screening.burn_limit;
+                let accepting =
+                    channels.iter().filter(|it| !burn_limit.may_refuse(self.calls.queue(), it, amount_msat));
+                hints.extend(route_hints(accepting, amount_msat, &self.router, self.keys.node_id()));
             }
             self.sign(Draft {
                 network: self.network,

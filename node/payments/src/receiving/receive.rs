@@ -15,6 +15,7 @@ use holdfast_requests::{
 };
 use lightning::{
     events::{Event, PaymentPurpose},
+    ln::channelmanager::FailureCode,
     types::payment::{PaymentHash, PaymentPreimage},
 };
 use tokio::{
@@ -182,6 +183,16 @@ impl Receiving {
         let mut peers = receiving_channel_ids.iter().filter_map(|(channel, _)| peer_of(*channel).ok());
         if !is_held && peers.any(|peer| holdfast_lightning::peers::blocklist::is_blocked(&self.kv, &peer)) {
             return refuse("it came through a blocked node");
+        }
+        let burn_limit = &self.forwards.screening.burn_limit;
+        let mut channels = receiving_channel_ids.iter().map(|(channel, _)| *channel);
+        if !is_held
+            && let Some(channel) =
+                channels.find(|id| burn_limit.is_exceeded_in(self.calls.queue(), &self.closed.monitors, *id))
+        {
+            tracing::info!(%payment_hash, %channel, "refused a payment: an old commitment could burn it, see `holdfast doctor`");
+            // The invoice stays payable through other channels, so the payer must not hear that it is wrong.
+            return self.manager.fail_htlc_backwards_with_reason(&payment_hash, FailureCode::TemporaryNodeFailure);
         }
         let heights = claim_deadline.map(|deadline| [height, deadline]);
         let preimage = purpose.preimage().or_else(|| self.chosen_preimage(row?));

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use holdfast_doctor::Check;
 use holdfast_onchain::withdrawals::stranded::StrandedWithdrawal;
-use holdfast_payments::forwarding::slots::SlotUsage;
+use holdfast_payments::forwarding::{burn_limit::StrandedBalance, slots::SlotUsage};
 use holdfast_proto::node::v1::{
     self, Finding,
     FindingSeverity::{Note, Outage, Risk},
 };
 use holdfast_requests::quarantine::Suspect;
+
+use super::burn;
 
 /// `has_standby`, `balance`, `lost_channels` and `addresses_left` are absent if they did not arrive in time.
 pub(super) struct Facts {
@@ -37,6 +39,7 @@ pub(super) struct Facts {
     /// The channels whose funder cannot pay for another HTLC.
     pub drained: Vec<String>,
     pub slots: Vec<SlotUsage>,
+    pub stranded_balances: Vec<StrandedBalance>,
     pub gossip_age: Option<Duration>,
     /// How many more addresses the node gives out if nobody pays to a recent one.
     pub addresses_left: Option<u32>,
@@ -121,6 +124,7 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
             format!("{used} of its {slots} {direction} HTLC slots are in use"),
         ));
     }
+    all.extend(facts.stranded_balances.iter().map(burn::judge));
     if !facts.without_policy.is_empty() {
         all.push(
             ONE_WAY.found("channels", format!("the peer has sent no policy for {}", facts.without_policy.join(", "))),
@@ -353,6 +357,9 @@ mod tests {
         fn stranded() -> StrandedWithdrawal {
             StrandedWithdrawal { key: "payout".into(), coin: bitcoin::OutPoint::null(), asked_s: 0 }
         }
+        fn limited() -> StrandedBalance {
+            StrandedBalance { channel: [1; 32], receivable_sat: 0, stranded_sat: 1 }
+        }
         let rows: [(Break, &str); _] = [
             (|it| it.gossip_age = Some(2 * SILENT), "graph-stale"),
             (|it| it.quarantine.entries.push(entry("strangers")), "quarantine"),
@@ -360,6 +367,7 @@ mod tests {
             (|it| it.quarantine.searching = true, "leader-crashes"),
             (|it| it.slots = inbound(47), ""),
             (|it| it.slots = inbound(48), "channel-slots"),
+            (|it| it.stranded_balances = vec![limited()], "channel-burn-limit"),
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
@@ -402,6 +410,7 @@ mod tests {
                 holding_rate: vec![],
                 drained: vec![],
                 slots: vec![],
+                stranded_balances: vec![],
                 gossip_age: Some(SILENT),
                 addresses_left: Some(5_001),
                 quarantine: Default::default(),

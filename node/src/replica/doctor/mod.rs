@@ -3,6 +3,7 @@
 //! This file asks, and gives up after a few seconds. The others judge the answers, as plain functions over plain data.
 
 mod bitcoinds;
+mod burn;
 mod caps;
 mod clients;
 mod fronts;
@@ -365,7 +366,7 @@ impl Replica {
                 node.peers.failing_channels(),
                 node.channels.holding_rate(),
                 node.channels.with_drained_funder(),
-                node.slot_usage(),
+                (node.slot_usage(), node.stranded_balances()),
                 has_gossip.then(|| node.gossip_age()).flatten(),
                 Some(node.onchain.addresses_left()),
             )
@@ -382,7 +383,7 @@ impl Replica {
             failing,
             holding_rate,
             drained,
-            slots,
+            (slots, stranded_balances),
             gossip_age,
             addresses_left,
         ) = money.ok().and_then(Result::ok).unwrap_or_default();
@@ -403,6 +404,7 @@ impl Replica {
             holding_rate,
             drained,
             slots,
+            stranded_balances,
             gossip_age,
             addresses_left,
             quarantine,

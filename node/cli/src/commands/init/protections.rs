@@ -198,7 +198,7 @@ impl Change<'_> {
                     || !items(self.after).is_some_and(<[_]>::is_empty) && self.only_removes()
             }
             ["commits", "move_history"] => self.after == Some(&true.into()),
-            ["channels", "zero_conf_peers"] | ["operators", "screeners"] => self.only_removes(),
+            ["channels", "zero_conf_peers" | "burn_exempt_peers"] | ["operators", "screeners"] => self.only_removes(),
             ["routing", "avoid_nodes"] => is_subset(self.before, self.after),
             ["peers", "leave_backup"] => self.becomes_or_defaults_to(true),
             ["doctor", "acknowledged", _] => self.before.is_some(),

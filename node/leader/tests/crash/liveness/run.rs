@@ -76,6 +76,7 @@ impl<'a> Run<'a> {
             bitcoind: Bitcoinds::start(&chain),
             fees: Arc::new(FeeEstimates::new(Network::Regtest)),
             zero_conf_peers: BTreeSet::new(),
+            burn_exempt_peers: BTreeSet::new(),
             monitor_writes: Default::default(),
         };
         let store = Memory::default();

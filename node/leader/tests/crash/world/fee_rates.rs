@@ -51,6 +51,10 @@ impl World {
 fn a_channel_at_the_highest_accepted_rate_needs_no_allowance() {
     for anchors in [true, false] {
         let mut world = World::with_anchors(anchors);
+        // Otherwise, the node would refuse the last payment before the signer sees it settled.
+        world.around.burn_exempt_peers.insert(world.peers[0].id);
+        world.crash();
+        world.quiesce();
         assert_eq!(world.open_at(FREE + 1), None);
         let id = world.open_at(FREE).unwrap();
         // As many HTLCs as the peer may offer, all in one commitment.

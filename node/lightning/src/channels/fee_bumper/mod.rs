@@ -47,6 +47,7 @@ use lightning::{
 };
 use tokio::sync::Notify;
 
+pub use self::rates::ANCHOR_SAT;
 use self::{
     allot::{Allotment, Request, allot},
     rates::{Estimates, rate_of},
