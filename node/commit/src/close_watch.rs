@@ -1,12 +1,18 @@
 //! Keeps LDK from broadcasting the latest commitment of a channel that is closing cooperatively, or whose state is stale.
+//! Also passes on the events that a stale monitor has missed.
 
-use std::{ops::Deref, sync::Arc};
+use std::{
+    ops::Deref,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
 
+use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::update::without_broadcast;
 use lightning::{
     chain::{
-        self, ChannelMonitorUpdateStatus, Watch,
+        ChannelMonitorUpdateStatus, Watch,
         channelmonitor::{ChannelMonitor, ChannelMonitorUpdate, MonitorEvent},
+        transaction::OutPoint,
     },
     ln::types::ChannelId,
     sign::ecdsa::EcdsaChannelSigner,
@@ -51,9 +57,29 @@ where
         self.monitors.update_channel(id, update)
     }
 
-    fn release_pending_monitor_events(
-        &self,
-    ) -> Vec<(chain::transaction::OutPoint, ChannelId, Vec<MonitorEvent>, bitcoin::secp256k1::PublicKey)> {
-        self.monitors.release_pending_monitor_events()
+    fn release_pending_monitor_events(&self) -> Vec<ChannelEvents> {
+        let mut events = self.monitors.release_pending_monitor_events();
+        events.append(&mut self.queue.missed_events.lock());
+        events
     }
 }
+
+/// Events that the manager gets as if they came from a monitor. They are not stored.
+#[derive(Default)]
+pub struct MissedEvents(Mutex<Vec<ChannelEvents>>);
+
+impl MissedEvents {
+    /// The manager takes the event when it next handles events.
+    pub fn add<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, event: MonitorEvent) {
+        let events = (monitor.get_funding_txo(), monitor.channel_id(), vec![event], monitor.get_counterparty_node_id());
+        self.lock().push(events);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<ChannelEvents>> {
+        // Each change is a single call.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// A channel's funding output, its id, its events and its peer.
+type ChannelEvents = (OutPoint, ChannelId, Vec<MonitorEvent>, PublicKey);

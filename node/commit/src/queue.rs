@@ -20,6 +20,7 @@ use tracing::Span;
 
 use super::{
     close_records::{CloseRecordError, CloseRecords},
+    close_watch::MissedEvents,
     linger::Linger,
     penalties::LeastPenalties,
     unrevoked::UnrevokedHtlcs,
@@ -54,6 +55,7 @@ pub struct CommitQueue {
     pub update_counts: UpdateCounts,
     pub used_ids: UsedIds,
     pub least_penalties: LeastPenalties,
+    pub missed_events: MissedEvents,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -133,6 +135,7 @@ impl Default for CommitQueue {
             update_counts: UpdateCounts::default(),
             used_ids: UsedIds::default(),
             least_penalties: LeastPenalties::default(),
+            missed_events: MissedEvents::default(),
         }
     }
 }

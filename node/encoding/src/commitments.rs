@@ -9,9 +9,11 @@
 use std::{collections::HashSet, ops::Range};
 
 use bitcoin::{Transaction, Txid, hashes::Hash};
+use lightning::types::payment::PaymentHash;
 
 use crate::{
     FIRST_COMMITMENT,
+    forwards::ForwardedHtlc,
     monitor::{EncodedMonitor, OfferedHtlc},
     scanner::{Field, Field::*, Scanner},
 };
@@ -128,7 +130,7 @@ impl<'a> Commitments<'a> {
         let mut outputs = HashSet::new();
         for htlc in moved.iter().flat_map(Entry::htlcs) {
             // LDK removes the sources at the revocation. It would need one to resolve a payment.
-            if htlc.has_source {
+            if !htlc.source.is_empty() {
                 return None;
             }
             outputs.extend(htlc.has_output.then_some(htlc.terms));
@@ -177,6 +179,22 @@ impl<'a> Commitments<'a> {
         self.entries().filter(|entry| self.unrevoked.contains(&entry.txid())).map(offered).collect()
     }
 
+    /// The HTLCs that we forward in the peer's unrevoked commitments, each of them once.
+    pub fn forwarded_htlcs(&self) -> Vec<ForwardedHtlc> {
+        let forwarded = |htlc: Htlc<'_>| {
+            let (_is_theirs, msat, _expiry, hash) = Scanner(htlc.terms).read::<(bool, u64, u32, PaymentHash)>()?;
+            ForwardedHtlc::new(hash, msat, htlc.source)
+        };
+        let unrevoked = self.entries().filter(|entry| self.unrevoked.contains(&entry.txid()));
+        let mut all = Vec::new();
+        for htlc in unrevoked.flat_map(|entry| entry.htlcs()).filter_map(forwarded) {
+            if !all.contains(&htlc) {
+                all.push(htlc);
+            }
+        }
+        all
+    }
+
     fn entries(&self) -> impl Iterator<Item = Entry<'a>> + use<'a> {
         Entry::all(&self.monitor[self.entries.start + COUNT..self.entries.end])
     }
@@ -215,7 +233,8 @@ struct Htlc<'a> {
     /// Its direction, amount, expiry and payment hash.
     terms: &'a [u8],
     has_output: bool,
-    has_source: bool,
+    /// Empty unless we have offered it, and the commitment is not revoked.
+    source: &'a [u8],
 }
 
 impl<'a> Entry<'a> {
@@ -236,7 +255,7 @@ impl<'a> Entry<'a> {
         let mut rest = Scanner(&self.0[32 + COUNT..]);
         std::iter::from_fn(move || {
             let terms = rest.take(HTLC_TERMS as u64)?;
-            Some(Htlc { terms, has_output: !rest.optional()?.is_empty(), has_source: !rest.optional()?.is_empty() })
+            Some(Htlc { terms, has_output: !rest.optional()?.is_empty(), source: rest.optional()? })
         })
     }
 }

@@ -7,11 +7,13 @@
 //! scans everything that LDK writes there, and `fixtures` has a manager and a monitor that version 0.1 stored.
 
 mod commitments;
+mod forwards;
 mod manager;
 mod monitor;
 mod scanner;
 pub mod update;
 
 pub use commitments::{Commitments, Trimmed, empty_entry, find_entry, is_commitment};
+pub use forwards::ForwardedHtlc;
 pub use manager::{CommitmentNumbers, Confirmation, EncodedChannel, EncodedManager, FIRST_COMMITMENT, Slots};
 pub use monitor::{EncodedMonitor, OfferedHtlc, Preimage};

@@ -89,6 +89,7 @@ mod tests {
         let target = |bytes: &[u8]| {
             let Some(monitor) = EncodedMonitor::parse(bytes) else { return };
             monitor.commitments.offered_htlcs();
+            monitor.commitments.forwarded_htlcs();
             monitor.has_seen_funding();
             assert!(monitor.commitments.htlc_hashes().all(|hash| hash.len() == 32));
             monitor.commitments.trim();

@@ -7,6 +7,7 @@ pub mod burn_limit;
 pub mod closed;
 pub(crate) mod failures;
 pub mod forwards;
+pub(crate) mod lost;
 mod next_channel;
 pub(crate) mod onward;
 pub mod screening;

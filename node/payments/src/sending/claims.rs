@@ -1,4 +1,5 @@
-//! Finds the preimages with which payees have claimed [lost](super::lost) payments on chain.
+//! Finds the preimages with which payees have claimed lost [payments](super::lost) and
+//! [forwards](crate::forwarding::lost) on chain.
 //!
 //! Nobody else sees them. The signers get blocks without witnesses, and an old channel monitor does not know the HTLC. The
 //! database may even lack the channel. So the leader reads every HTLC claim in the blocks since the backup.

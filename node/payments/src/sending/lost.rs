@@ -36,7 +36,7 @@ use super::{
 
 /// How often to ask about a payment that the signers have not decided.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
-/// How often to look for new blocks while a lost payment is pending.
+/// How often to look for new blocks while a lost payment or forward is pending.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(2);
 
 impl Sending {
@@ -128,17 +128,31 @@ impl Sending {
         Ok(())
     }
 
-    /// Searches the chain while a lost payment is pending. That can take minutes, so the driver does not. Runs until dropped.
+    /// Keeps searching the chain. A search can take minutes, so the driver does not. Runs until dropped.
     pub async fn follow_chain_claims(&self) {
         loop {
             sleep(SEARCH_INTERVAL).await;
-            if self.restore.loss_accepted_ms().is_some()
-                && self.accepted.records().iter().any(|(_, record)| record.may_be_paid)
-                && let Err(error) = self.claims.search(self.restore.lost_since_s(), None).await
-            {
+            if let Err(error) = self.find_chain_claims().await {
                 tracing::debug!(%error, "cannot search the chain for lost payments");
             }
         }
+    }
+
+    /// Searches the chain if a lost payment or forward is pending, and settles the forwards that were claimed there.
+    pub async fn find_chain_claims(&self) -> Result<(), Error> {
+        if self.restore.loss_accepted_ms().is_none() {
+            return Ok(());
+        }
+        let forwards = block_in_place(|| self.lost_forwards.open());
+        if forwards.is_empty() && !self.accepted.records().iter().any(|(_, record)| record.may_be_paid) {
+            return Ok(());
+        }
+        // Even a search that fails at an older block may have found a claim.
+        let searched = self.claims.search(self.restore.lost_since_s(), None).await;
+        for preimage in forwards.iter().filter_map(|hash| self.claims.preimage(&hash.0)) {
+            block_in_place(|| self.lost_forwards.settle(preimage));
+        }
+        searched.map(drop)
     }
 
     /// Returns the outcome once the chain is searched up to its tip. Call it before you declare a payment failed.

@@ -1,6 +1,7 @@
 //! Sending: accepts payments and drives them to their end, within their limits, and sends probes.
 //!
-//! Uses `receiving` for our own invoices, `forwarding` to wait for peers, and `gateways` for tokens' budgets.
+//! Uses `receiving` for our own invoices, `forwarding` to wait for peers and to settle lost forwards, and `gateways`
+//! for tokens' budgets.
 
 pub mod accepted;
 pub(super) mod begin;
@@ -37,7 +38,12 @@ use holdfast_requests::{
 use holdfast_signer_client::RemoteKeys;
 
 use self::{accepted::Accepted, claims::ChainClaims, probe_results::ProbeResults};
-use super::{forwarding::forwards::Forwards, imported::ImportedHashes, offer_gate::KnownOffers, receiving::Receiving};
+use super::{
+    forwarding::{forwards::Forwards, lost::LostForwards},
+    imported::ImportedHashes,
+    offer_gate::KnownOffers,
+    receiving::Receiving,
+};
 
 /// The operators' calls that pay or probe, and the driver of accepted payments.
 pub struct Sending {
@@ -55,6 +61,7 @@ pub struct Sending {
     pub(crate) offers: Arc<KnownOffers>,
     pub(crate) probe_results: Arc<ProbeResults>,
     pub(crate) claims: ChainClaims,
+    pub(crate) lost_forwards: LostForwards,
     /// The payments that were asked for, and that are not accepted yet.
     pub beginning: Turns,
     pub accepted: Arc<Accepted>,
