@@ -12,7 +12,11 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::node;
 use serde_json::json;
 
-use crate::{cluster::Cluster, failure::Failure, key_files::Unfinished};
+use crate::{
+    cluster::Cluster,
+    failure::Failure,
+    key_files::{Begun, Spellings, Unfinished},
+};
 
 /// The option of every command that must not be carried out twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, clap::Args)]
@@ -28,9 +32,9 @@ pub fn given_key(text: &str) -> Result<String, &'static str> {
 }
 
 impl Once {
-    /// Like [`Self::key`], for a command that would spend again under a new key. `command` says whom it pays how much, as
-    /// the user has typed it. Call this right before the call to the node, because it [stores](crate::key_files) a new key.
-    pub async fn stored_key(self, cluster: &Cluster, command: &str) -> Result<Key, Failure> {
+    /// Like [`Self::key`], for a command that would spend again under a new key. Call this right before the call to
+    /// the node, because it [stores](crate::key_files) a new key.
+    pub async fn stored_key(self, cluster: &Cluster, command: &Spellings) -> Result<Key, Failure> {
         let is_given = self.idempotency_key.is_some();
         let (key, files) = (self.key()?, cluster.key_files());
         if is_given && !files.has(&key.0) {
@@ -40,14 +44,14 @@ impl Once {
             tell_key(&key, &error, cluster.interactive);
             return Ok(key);
         }
-        let command = format!("{} {command}", cluster.info().await?.node_id);
+        let node_id = &cluster.info().await?.node_id;
         if is_given {
-            files.resume(&command, &key.0);
+            files.resume(node_id, command, &key.0);
             return Ok(key);
         }
-        match files.begin(&command, &key.0) {
-            Ok(None) => {}
-            Ok(Some(earlier)) => return Err(unfinished(&earlier, &key)),
+        match files.begin(node_id, command, &key.0) {
+            Ok(Begun::Beside(running)) => running.iter().for_each(|it| warn_of(it, &key, cluster.interactive)),
+            Ok(Begun::Stopped(earlier)) => return Err(unfinished(&earlier, &key)),
             Err(error) => tell_key(&key, &error, cluster.interactive),
         }
         Ok(key)
@@ -62,22 +66,42 @@ impl Once {
     }
 }
 
-fn unfinished(Unfinished { key, began, path }: &Unfinished, new: &Key) -> Failure {
-    let began = node::timestamp(began.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() * 1000));
-    let message = format!("an equal command began at {began}, and ended without an outcome: it may have paid");
-    let hint = format!(
-        "to finish that one, repeat the command with `--idempotency-key {key}`; nothing is done twice\n  \
-         to pay a second time, repeat it with `--idempotency-key {new}`\n  \
-         if you know its outcome already, delete {}",
-        path.display()
-    );
-    Failure::new(Exit::TryAgain, message).hint(hint).fact("idempotency_key", key.as_str())
+fn unfinished(earlier: &[Unfinished], new: &Key) -> Failure {
+    let (mut messages, mut hints) = (Vec::new(), Vec::new());
+    for Unfinished { key, began, path, is_running, .. } in earlier {
+        let began = node::timestamp(began.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() * 1000));
+        let state = if *is_running { "still runs or is suspended" } else { "ended without an outcome" };
+        messages.push(format!("an equal command began at {began}, and {state}: it may have paid"));
+        let which = if earlier.len() == 1 { "that one".to_owned() } else { format!("the one of {began}") };
+        hints.push(format!(
+            "to finish {which}, repeat the command with `--idempotency-key {key}`; nothing is done twice"
+        ));
+        if !is_running {
+            hints.push(format!("if you know its outcome already, delete {}", path.display()));
+        }
+    }
+    hints.push(format!("to pay once more, repeat the command with `--idempotency-key {new}`"));
+    let keys = Vec::from_iter(earlier.iter().map(|it| it.key.as_str()));
+    Failure::new(Exit::TryAgain, messages.join("; "))
+        .hint(hints.join("\n  "))
+        .fact("idempotency_key", keys.first().copied())
+        .fact("idempotency_keys", keys)
 }
 
-/// Prints a key that cannot be stored. For programs, it is one line of JSON.
+fn warn_of(running: &Unfinished, own: &Key, interactive: bool) {
+    let message = format!("an equal command still runs under the idempotency key {}", running.key);
+    note(&message, "this one has a key of its own, so both may pay", own, interactive);
+}
+
+/// Prints a key that cannot be stored.
 fn tell_key(key: &Key, error: &io::Error, interactive: bool) {
     let message = format!("cannot store the idempotency key ({error})");
     let hint = format!("if this command ends without an outcome, repeat it with `--idempotency-key {key}`");
+    note(&message, &hint, key, interactive);
+}
+
+/// For programs, a note is one line of JSON.
+fn note(message: &str, hint: &str, key: &Key, interactive: bool) {
     let text = match interactive {
         true => format!("{message}: {hint}"),
         false => json!({ "note": { "message": message, "hint": hint, "idempotency_key": key.0 } }).to_string(),

@@ -4,12 +4,16 @@
 //! looks for such a file first, and stops if it finds one. It never takes that key by itself, because a second payment that
 //! the user intends would then vanish.
 //!
-//! The file is named `KEY.HASH`, with the hash of the node's id and of whom the command pays how much. A command that still
-//! runs holds a lock on it, and stops no other.
+//! The file is named `KEY.HASH`, with the hash of the node's id and of whom the command pays how much, as the user has typed
+//! it. Inside are the hashes of the command's [other spellings](Spellings), and its process group. Version 0.9 leaves the
+//! file empty, and reads only its name.
+//!
+//! A command that still runs holds a lock on its file. A person who starts an equal one at a terminal probably thinks that
+//! the first has failed, so that one stops too. Scripts pay equal amounts in parallel on purpose, so they get only a warning.
 
 use std::{
     fs::{self, DirBuilder, File},
-    io,
+    io::{self, IsTerminal, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
     sync::{Arc, OnceLock},
@@ -18,6 +22,7 @@ use std::{
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_ops::exit::Exit;
+use serde::{Deserialize, Serialize};
 
 use crate::failure::Failure;
 
@@ -25,6 +30,9 @@ use crate::failure::Failure;
 #[derive(Clone, Debug, Default)]
 pub struct KeyFiles {
     folder: Option<PathBuf>,
+    /// This run's process group. The commands of one script or pipeline share it.
+    group: Option<u32>,
+    is_at_terminal: bool,
     own: Arc<OnceLock<OwnFile>>,
 }
 
@@ -36,17 +44,66 @@ struct OwnFile {
     is_resumed: bool,
 }
 
-/// The file of an equal command that has died, or has ended without an outcome.
+/// Says whom a command pays how much. Two commands are equal if they share a spelling.
+pub struct Spellings {
+    typed: String,
+    parsed: Vec<String>,
+}
+
+impl Spellings {
+    /// `typed` names the file, so it must stay as version 0.9 has spelled it.
+    pub fn new(typed: String) -> Self {
+        Self { typed, parsed: Vec::new() }
+    }
+
+    /// Adds a spelling that does not depend on how the user has written the payee.
+    pub fn or(mut self, parsed: impl IntoIterator<Item = String>) -> Self {
+        self.parsed.extend(parsed);
+        self
+    }
+
+    /// The first hash is the one in the file's name.
+    fn hashes(&self, node_id: &str) -> Vec<String> {
+        let hash = |command: &String| sha256::Hash::hash(format!("{node_id} {command}").as_bytes()).to_string();
+        [&self.typed].into_iter().chain(&self.parsed).map(hash).collect()
+    }
+}
+
+/// What a file contains.
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Content {
+    hashes: Vec<String>,
+    group: Option<u32>,
+}
+
+/// The file of an equal command that has no outcome yet.
 pub struct Unfinished {
     pub key: String,
     pub began: SystemTime,
     pub path: PathBuf,
+    /// Whether that command still runs, or is suspended.
+    pub is_running: bool,
+    group: Option<u32>,
+}
+
+/// Whether a command with a new key may go on. Each list has all equal commands, the oldest first.
+pub enum Begun {
+    /// The key is stored. These commands run in parallel.
+    Beside(Vec<Unfinished>),
+    /// Nothing is stored, because one of these commands may pay the same.
+    Stopped(Vec<Unfinished>),
 }
 
 impl KeyFiles {
     /// `state` is the user's folder for the state of programs, if they have one.
     pub fn below(state: Option<PathBuf>) -> Self {
-        Self { folder: state.map(|state| state.join("holdfast").join("unfinished")), own: Arc::default() }
+        Self {
+            folder: state.map(|state| state.join("holdfast").join("unfinished")),
+            group: process_group(),
+            is_at_terminal: io::stdin().is_terminal(),
+            own: Arc::default(),
+        }
     }
 
     /// Returns the folder, and creates it if it is missing.
@@ -57,27 +114,29 @@ impl KeyFiles {
         Ok(folder)
     }
 
-    /// Stores the key of this run, unless an equal command is unfinished.
-    pub fn begin(&self, command: &str, key: &str) -> io::Result<Option<Unfinished>> {
-        let folder = self.folder()?;
-        let ending = ending(command);
-        for entry in fs::read_dir(folder)? {
-            let entry = entry?;
-            if let Some(key) = entry.file_name().to_str().and_then(|name| name.strip_suffix(&ending))
-                && let Some(began) = abandoned_at(&entry.path())?
-            {
-                return Ok(Some(Unfinished { key: key.to_owned(), began, path: entry.path() }));
-            }
+    /// Stores the key of this run, unless an equal command stops it.
+    pub fn begin(&self, node_id: &str, command: &Spellings, key: &str) -> io::Result<Begun> {
+        let (folder, hashes) = (self.folder()?, command.hashes(node_id));
+        let equal = equal_commands(folder, &hashes)?;
+        if equal.iter().any(|other| self.is_stopped_by(other)) {
+            return Ok(Begun::Stopped(equal));
         }
+        let path = folder.join(format!("{key}.{}", hashes[0]));
         // It gets its name only once it is locked, or a concurrent run would take it for an abandoned one.
         let draft = folder.join(key);
-        let file = File::create_new(&draft)?;
+        let mut file = File::create_new(&draft)?;
         file.lock()?;
-        let path = folder.join(format!("{key}{ending}"));
+        file.write_all(&serde_json::to_vec(&Content { hashes, group: self.group })?)?;
+        file.sync_all()?;
         fs::rename(draft, &path)?;
         self.own.get_or_init(|| OwnFile { path, _lock: file, is_resumed: false });
         File::open(folder)?.sync_all()?;
-        Ok(None)
+        Ok(Begun::Beside(equal))
+    }
+
+    fn is_stopped_by(&self, other: &Unfinished) -> bool {
+        let is_same_job = other.group.is_some() && other.group == self.group;
+        !other.is_running || self.is_at_terminal && !is_same_job
     }
 
     /// Whether an earlier run of any command has left a file with this key.
@@ -87,11 +146,10 @@ impl KeyFiles {
     }
 
     /// Takes over the file that an equal command has left with this key, if there is one.
-    pub fn resume(&self, command: &str, key: &str) {
-        let Some(path) = self.folder.as_ref().map(|folder| folder.join(format!("{key}{}", ending(command)))) else {
-            return;
-        };
-        if let Ok(file) = File::open(&path)
+    pub fn resume(&self, node_id: &str, command: &Spellings, key: &str) {
+        let equal = self.folder.iter().flat_map(|folder| equal_commands(folder, &command.hashes(node_id)));
+        if let Some(Unfinished { path, .. }) = equal.flatten().find(|other| other.key == key)
+            && let Ok(file) = File::open(&path)
             && file.try_lock().is_ok()
         {
             self.own.get_or_init(|| OwnFile { path, _lock: file, is_resumed: true });
@@ -121,41 +179,126 @@ impl KeyFiles {
     }
 }
 
-fn ending(command: &str) -> String {
-    format!(".{}", sha256::Hash::hash(command.as_bytes()))
+/// Returns the files that have one of these hashes, the oldest first.
+fn equal_commands(folder: &Path, hashes: &[String]) -> io::Result<Vec<Unfinished>> {
+    let mut equal = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        match unfinished(entry?.path(), hashes) {
+            // Its command has just ended.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            found => equal.extend(found?),
+        }
+    }
+    equal.sort_by_key(|other| (other.began, other.key.clone()));
+    Ok(equal)
 }
 
-/// Returns when the file was made, unless a run holds it or has just deleted it.
-fn abandoned_at(path: &Path) -> io::Result<Option<SystemTime>> {
-    let file = match File::open(path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        file => file?,
-    };
-    // The lock is shared, so that two runs which look at once both find it.
-    match file.try_lock_shared() {
-        Err(fs::TryLockError::WouldBlock) => Ok(None),
-        _ if !path.exists() => Ok(None),
-        _ => file.metadata()?.modified().map(Some),
+fn unfinished(path: PathBuf, hashes: &[String]) -> io::Result<Option<Unfinished>> {
+    let name = path.file_name().and_then(|name| name.to_str()?.rsplit_once('.'));
+    let (Some((key, in_name)), true) = (name, path.is_file()) else { return Ok(None) };
+    // A file that cannot be read still counts by its name, and must not keep us from looking at the others.
+    let content: Content = fs::read(&path).ok().and_then(|it| serde_json::from_slice(&it).ok()).unwrap_or_default();
+    if !hashes.iter().any(|hash| hash == in_name || content.hashes.contains(hash)) {
+        return Ok(None);
     }
+    let file = File::open(&path)?;
+    // The lock is shared, so that two runs which look at once both find it.
+    let is_running = matches!(file.try_lock_shared(), Err(fs::TryLockError::WouldBlock));
+    // By its name, because a command deletes its file before it gives up the lock.
+    let began = fs::metadata(&path)?.modified()?;
+    let key = key.to_owned();
+    Ok(Some(Unfinished { key, began, path, is_running, group: content.group }))
+}
+
+/// Reads `/proc`, because rustix's `getpgrp` does not allow for the 0 of a group that began outside our container.
+fn process_group() -> Option<u32> {
+    let stat = fs::read_to_string("/proc/self/stat").ok()?;
+    // After the program's name come its state, its parent and its group.
+    stat.rsplit_once(')')?.1.split_whitespace().nth(2)?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const NODE: &str = "02aa";
+
+    fn typed(command: &str) -> Spellings {
+        Spellings::new(command.to_owned())
+    }
+
+    fn script(state: &Path) -> KeyFiles {
+        KeyFiles { is_at_terminal: false, ..KeyFiles::below(Some(state.into())) }
+    }
+
+    /// Returns the keys of the equal commands: as an error if they stop this one.
+    fn begin(run: &KeyFiles, command: &Spellings, key: &str) -> Result<String, String> {
+        let keys = |equal: Vec<Unfinished>| Vec::from_iter(equal.into_iter().map(|it| it.key)).join(" ");
+        match run.begin(NODE, command, key).unwrap() {
+            Begun::Beside(equal) => Ok(keys(equal)),
+            Begun::Stopped(equal) => Err(keys(equal)),
+        }
+    }
+
+    /// Leaves a file as version 0.9 does.
+    fn empty_file(run: &KeyFiles, command: &str, key: &str) -> File {
+        let hash = sha256::Hash::hash(format!("{NODE} {command}").as_bytes());
+        File::create(run.folder().unwrap().join(format!("{key}.{hash}"))).unwrap()
+    }
+
     #[test]
-    fn only_an_equal_command_that_no_longer_runs_stops_a_new_one() {
+    fn abandoned_commands_stop_an_equal_one_which_names_them_all() {
         let state = tempfile::tempdir().unwrap();
-        let run = || KeyFiles::below(Some(state.path().into()));
-        let earlier = |run: &KeyFiles, command, key| run.begin(command, key).unwrap().map(|it| it.key);
-        let [first, concurrent, other] = [run(), run(), run()];
-        assert_eq!(earlier(&first, "rent", "a"), None);
-        assert_eq!(earlier(&concurrent, "rent", "b"), None);
-        concurrent.end(Ok(Exit::Ok));
-        drop(first);
-        assert_eq!(earlier(&run(), "rent", "c").as_deref(), Some("a"));
-        assert_eq!(earlier(&other, "tea", "d"), None);
-        assert!(KeyFiles::below(None).begin("rent", "e").is_err());
+        let [first, second, finished] = [(); 3].map(|()| script(state.path()));
+        let rent = typed("rent");
+        assert_eq!(begin(&first, &rent, "a"), Ok(String::new()));
+        assert_eq!(begin(&second, &rent, "b"), Ok("a".into()));
+        assert_eq!(begin(&finished, &rent, "c"), Ok("a b".into()));
+        finished.end(Ok(Exit::Ok));
+        drop((first, second));
+        assert_eq!(begin(&script(state.path()), &rent, "d"), Err("a b".into()));
+        assert_eq!(begin(&script(state.path()), &typed("tea"), "e"), Ok(String::new()));
+        assert!(matches!(script(state.path()).begin("03bb", &rent, "f"), Ok(Begun::Beside(_))), "another node");
+        assert!(KeyFiles::below(None).begin(NODE, &rent, "g").is_err());
+    }
+
+    #[test]
+    fn a_running_command_stops_only_another_job_at_a_terminal() {
+        assert!(process_group().is_some());
+        for (is_at_terminal, group, stops) in [(true, 2, true), (true, 1, false), (false, 2, false)] {
+            let state = tempfile::tempdir().unwrap();
+            let holder = KeyFiles { group: Some(1), ..script(state.path()) };
+            begin(&holder, &typed("rent"), "a").unwrap();
+            let run = KeyFiles { group: Some(group), is_at_terminal, ..script(state.path()) };
+            let expected = if stops { Err("a".into()) } else { Ok("a".into()) };
+            assert_eq!(begin(&run, &typed("rent"), "b"), expected, "terminal: {is_at_terminal}, group {group}");
+        }
+    }
+
+    #[test]
+    fn another_spelling_is_stopped_and_can_finish_the_command() {
+        let state = tempfile::tempdir().unwrap();
+        let spelled = |text: &str| typed(text).or([text.to_lowercase()]);
+        begin(&script(state.path()), &spelled("RENT"), "a").unwrap();
+        let run = script(state.path());
+        assert_eq!(begin(&run, &spelled("Rent"), "b"), Err("a".into()));
+        run.resume(NODE, &spelled("Rent"), "a");
+        run.end(Ok(Exit::Ok));
+        assert!(!run.has("a"));
+    }
+
+    #[test]
+    fn files_are_shared_with_version_0_9() {
+        let state = tempfile::tempdir().unwrap();
+        let run = KeyFiles { is_at_terminal: true, ..script(state.path()) };
+        empty_file(&run, "rent", "a");
+        assert_eq!(begin(&run, &typed("RENT").or(["rent".into()]), "b"), Err("a".into()));
+        let held = empty_file(&run, "tea", "c");
+        held.lock().unwrap();
+        assert_eq!(begin(&run, &typed("tea"), "d"), Err("c".into()));
+        begin(&run, &typed("MILK").or(["milk".into()]), "e").unwrap();
+        let name = format!("e.{}", sha256::Hash::hash(b"02aa MILK"));
+        assert!(run.folder().unwrap().join(name).exists());
     }
 
     #[test]
@@ -176,10 +319,10 @@ mod tests {
             (Err(refused("order")), [false, false]),
         ] {
             let state = tempfile::tempdir().unwrap();
-            let [first, second] = [(); 2].map(|()| KeyFiles::below(Some(state.path().into())));
-            assert!(first.begin("rent", "a").unwrap().is_none());
-            File::create(first.folder.as_ref().unwrap().join(format!("b{}", ending("rent")))).unwrap();
-            second.resume("rent", "b");
+            let [first, second] = [(); 2].map(|()| script(state.path()));
+            begin(&first, &typed("rent"), "a").unwrap();
+            empty_file(&first, "rent", "b");
+            second.resume(NODE, &typed("rent"), "b");
             for run in [&first, &second] {
                 run.end(outcome.as_ref().copied());
             }

@@ -165,6 +165,8 @@ async fn a_command_that_was_killed_stops_an_equal_one_until_its_key_has_an_outco
         first.wait().unwrap();
         let (_, request) = began.take_all().pop().unwrap();
 
+        let retyped = line.join(" ").replace(PAYEE, &PAYEE.to_uppercase());
+        let line: Vec<_> = retyped.split(' ').collect();
         let again = holdfast(&[&line[..], &["--json"]].concat(), &environment);
         assert_eq!(again.status.code(), Some(75), "{line:?}: {}", stderr(&again));
         assert!(asked.take_all().iter().all(|(call, _)| *call == "get_info"), "{line:?} has paid again");
@@ -181,11 +183,13 @@ async fn a_command_that_was_killed_stops_an_equal_one_until_its_key_has_an_outco
     }
 }
 
+const PAYEE: &str = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
+
 fn spending_commands() -> [String; 5] {
     const NODE: &str = "02eec7245d6b7d2ccb30380bfbe2a3648cd7a942653f5aa340edcea1f283686619";
     [
-        "wallet send bcrt1qx 5000sat".into(),
-        "wallet send-many bcrt1qx=2000sat bcrt1qy=3000sat".into(),
+        format!("wallet send {PAYEE} 5000sat"),
+        format!("wallet send-many {PAYEE}=2000sat bcrt1qy=3000sat"),
         format!("payment keysend {NODE} 5000sat"),
         "refund create 5000sat".into(),
         format!("channel open {NODE} 900000sat --push 5000sat"),

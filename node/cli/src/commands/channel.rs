@@ -9,6 +9,7 @@ use crate::{
     confirm,
     failure::Failure,
     idempotency::Once,
+    key_files::Spellings,
     names::{self, ChannelName},
     orders::{self, LIFETIME, terms},
     output::Output,
@@ -187,7 +188,8 @@ impl Open {
             self.consent
                 .ask(cluster, &format!("Give {} to {node_id} with this channel?", shown::msat(self.push.msat)))?;
         }
-        let key = self.once.stored_key(cluster, &format!("open {node_id} {}", self.capacity.msat)).await?;
+        let command = Spellings::new(format!("open {node_id} {}", self.capacity.msat));
+        let key = self.once.stored_key(cluster, &command).await?;
         let capacity_sat = self.capacity.whole_sat();
         let (push_msat, rate) = (self.push.msat.unsigned_abs(), self.fee_rate.map(|rate| rate.0));
         let open =

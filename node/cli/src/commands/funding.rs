@@ -20,6 +20,7 @@ use crate::{
     cluster::{Call, Client, Cluster},
     failure::Failure,
     idempotency::Once,
+    key_files::Spellings,
     orders::{self, LIFETIME, terms},
     output::Output,
     shown::{self, fields, table},
@@ -133,7 +134,7 @@ impl Open {
             let named = |wanted: &Wanted| format!("{}={}", wanted.peer.node_id.0, wanted.capacity_sat);
             let mut channels: Vec<_> = self.channels.iter().map(named).collect();
             channels.sort();
-            self.once.stored_key(cluster, &format!("fund {}", channels.join(" "))).await?
+            self.once.stored_key(cluster, &Spellings::new(format!("fund {}", channels.join(" ")))).await?
         };
         let rate = self.fee_rate.map(|rate| rate.0);
         let id = FundingId::of_key(&key.to_string(), self.channels.len());

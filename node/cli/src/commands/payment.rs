@@ -8,7 +8,7 @@ use std::time::Duration;
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_input::value::pasted;
 use holdfast_ops::exit::Exit;
-use holdfast_orders::payee::Payee;
+use holdfast_orders::payee::{Lookup, Payee, bolt12_bytes};
 use holdfast_proto::{
     doubt::KEY_IN_USE,
     node::{
@@ -25,6 +25,7 @@ use crate::{
     confirm::{self, Consent},
     failure::Failure,
     idempotency::{Once, Wait, given_key},
+    key_files::Spellings,
     lookup::{self, Found, wrong_payee},
     names::PaymentName,
     orders::{self, Bill, LIFETIME},
@@ -183,7 +184,8 @@ impl Command {
                 let Limits { budget: Budget { max_fee, retry_for, label, once }, route, wait } = limits;
                 let payee = json!({ "invoice": { "node_id": node_id.0 } });
                 consent.ask(cluster, &question(&payee, "", Some(amount), max_fee))?;
-                let key = once.stored_key(cluster, &format!("keysend {} {}", node_id.0, amount.msat)).await?;
+                let command = Spellings::new(format!("keysend {} {}", node_id.0, amount.msat));
+                let key = once.stored_key(cluster, &command).await?;
                 let wait = Wait::of(wait);
                 // Chosen here, because an order names its hash. A repetition must order the same one.
                 let preimage = *cluster.credentials().derive(&format!("keysend {} {} {key}", node_id.0, amount.msat));
@@ -283,7 +285,7 @@ impl Send {
         } else {
             let msat = self.amount.or(asked).map_or(0, |amount| amount.msat);
             let payee = if name.is_empty() { text } else { &typed };
-            once.stored_key(cluster, &format!("pay {} {msat}", pasted(payee).to_lowercase())).await?
+            once.stored_key(cluster, &spellings(payee, offer.map(String::as_str), msat)).await?
         };
         let wait = Wait::of(wait);
         let (retry_for, idempotency_key) = (retry_for.map(node::duration), key.to_string());
@@ -357,6 +359,17 @@ impl Send {
         let decoded = cluster.on_any(async |mut c| c.decode(request.clone()).await).await?;
         confirm::confirm(&question(&shown::json(&decoded), name, self.amount.or(asked), self.limits.budget.max_fee))
     }
+}
+
+/// `payee` is a name or an offer. A name has the `offer` that it has yielded as a further spelling.
+fn spellings(payee: &str, offer: Option<&str>, msat: i64) -> Spellings {
+    let name = lookup::parse(payee).ok().and_then(|it| it.lookup).map(|lookup| match lookup {
+        Lookup::Name(name) => name.lnurl(),
+        Lookup::Lnurl(url) => url,
+    });
+    let parsed = name.into_iter().chain(offer.and_then(bolt12_bytes).map(hex::encode));
+    let command = |payee: String| format!("pay {payee} {msat}");
+    Spellings::new(command(pasted(payee).to_lowercase())).or(parsed.map(command))
 }
 
 /// Whether the node says that the key belongs to another request.

@@ -13,6 +13,7 @@ use crate::{
     confirm::Consent,
     failure::Failure,
     idempotency::{Once, Wait},
+    key_files::Spellings,
     orders::{self, Bill},
     output::Output,
     shown,
@@ -57,7 +58,8 @@ impl Command {
             Self::Create { amount, description, expiry, budget, consent } => {
                 let Budget { max_fee, retry_for, label, once } = budget;
                 consent.ask(cluster, &format!("Let anyone who has this refund claim {}?", shown::msat(amount.msat)))?;
-                let key = once.stored_key(cluster, &format!("refund {} {description}", amount.msat)).await?;
+                let command = Spellings::new(format!("refund {} {description}", amount.msat));
+                let key = once.stored_key(cluster, &command).await?;
                 let mut request = v1::CreateRefundRequest {
                     amount_msat: amount.msat,
                     description,

@@ -1,5 +1,7 @@
 //! `holdfast wallet send`, `send-many` and `send-all`.
 
+use std::collections::BTreeSet;
+
 use holdfast_ops::exit::Exit;
 use holdfast_orders::payee::{Lookup, Payee};
 use holdfast_proto::{
@@ -13,6 +15,7 @@ use crate::{
     confirm::Consent,
     failure::Failure,
     idempotency::Once,
+    key_files::Spellings,
     lookup::{self, wrong_payee},
     orders::{self, LIFETIME, terms},
     output::Output,
@@ -46,17 +49,23 @@ pub(super) async fn one(cluster: &Cluster, typed: &str, amount: Option<Amount>, 
     let (address, amount_sat) = destination(cluster, typed, given.transpose()?).await?;
     let amount_sat = amount_sat.ok_or_else(|| usage("the amount is missing: add one, such as 2500sat"))?;
     how.consent.ask(cluster, &format!("Send {} to {address}?", shown::sat(amount_sat)))?;
-    send(cluster, &format!("{typed}={amount_sat}"), address, Sum::Sat(amount_sat), vec![], how).await
+    let command =
+        Spellings::new(format!("send {typed}={amount_sat}")).or(parsed(typed, &address, &amount_sat.to_string()));
+    send(cluster, &command, address, Sum::Sat(amount_sat), vec![], how).await
 }
 
 /// `payouts` must have at least one.
 pub(super) async fn many(cluster: &Cluster, mut payouts: Vec<v1::Payout>, how: How) -> Result<Output, Failure> {
     let total = shown::sat(payouts.iter().map(|payout| payout.amount_sat).fold(0, i64::saturating_add));
     how.consent.ask(cluster, &format!("Send {total} to {} addresses?", payouts.len()))?;
-    let mut rows: Vec<_> = payouts.iter().map(|payout| format!("{}={}", payout.address, payout.amount_sat)).collect();
-    rows.sort();
+    let spell = |address: fn(&str) -> String| {
+        let mut rows = Vec::from_iter(payouts.iter().map(|it| format!("{}={}", address(&it.address), it.amount_sat)));
+        rows.sort();
+        format!("send {}", rows.join(" "))
+    };
+    let command = Spellings::new(spell(str::to_owned)).or([spell(canonical)]);
     let first = payouts.remove(0);
-    send(cluster, &rows.join(" "), first.address, Sum::Sat(first.amount_sat), payouts, how).await
+    send(cluster, &command, first.address, Sum::Sat(first.amount_sat), payouts, how).await
 }
 
 pub(super) async fn all(cluster: &Cluster, typed: &str, at_most: Option<Amount>, how: How) -> Result<Output, Failure> {
@@ -64,13 +73,33 @@ pub(super) async fn all(cluster: &Cluster, typed: &str, at_most: Option<Amount>,
         return Err(wrong_payee("asks for an amount: pay it with `holdfast wallet send`".into()));
     };
     let most = most(cluster, &how.utxos).await?;
-    let payees = format!("{typed}=all {}", how.utxos.join(" "));
+    let utxos = BTreeSet::from_iter(how.utxos.iter().map(|utxo| utxo.to_ascii_lowercase()));
+    let command = Spellings::new(format!("send {typed}=all {}", how.utxos.join(" "))).or(parsed(
+        typed,
+        &address,
+        &format!("all {}", Vec::from_iter(utxos).join(" ")),
+    ));
     if at_most.is_some_and(|limit| most > limit.msat / 1000) {
         let why = format!("the wallet can send {most}sat, which exceeds --at-most");
-        return sent_before(cluster, &payees, address, how).await?.ok_or_else(|| Failure::new(Exit::Data, why));
+        return sent_before(cluster, &command, address, how).await?.ok_or_else(|| Failure::new(Exit::Data, why));
     }
     how.consent.ask(cluster, &format!("Send {}, less the fee, to {address}?", shown::sat(most)))?;
-    send(cluster, &payees, address, Sum::All { most_sat: most }, vec![], how).await
+    send(cluster, &command, address, Sum::All { most_sat: most }, vec![], how).await
+}
+
+/// Spells a payment by its address, and by the name that was typed, because a name may yield a new address each time.
+fn parsed(typed: &str, address: &str, sum: &str) -> Vec<String> {
+    let name = match lookup::parse(typed) {
+        Ok(Payee { lookup: Some(Lookup::Name(name)), .. }) => Some(name.to_string()),
+        _ => None,
+    };
+    [canonical(address)].into_iter().chain(name).map(|payee| format!("send {payee}={sum}")).collect()
+}
+
+/// An address that does not parse stays as it is. The node refuses it.
+fn canonical(address: &str) -> String {
+    let parsed = address.parse::<Payee>().and_then(|payee| payee.onchain());
+    parsed.map_or_else(|_| address.to_owned(), |parsed| parsed.assume_checked().to_string())
 }
 
 /// The address to pay, and the amount that is `given_sat` or that the payee asks for.
@@ -99,12 +128,17 @@ async fn most(cluster: &Cluster, named: &[String]) -> Result<i64, Failure> {
 
 /// Returns the answer to an earlier `send-all` under this key, because deposits may have filled the wallet again since.
 /// The request allows no amount and no fee, so it cannot begin a withdrawal.
-async fn sent_before(cluster: &Cluster, payees: &str, address: String, how: How) -> Result<Option<Output>, Failure> {
+async fn sent_before(
+    cluster: &Cluster,
+    command: &Spellings,
+    address: String,
+    how: How,
+) -> Result<Option<Output>, Failure> {
     if how.once == Once::default() {
         return Ok(None);
     }
     let how = How { max_fee: Some(Amount { msat: 0 }), ..how };
-    match send(cluster, payees, address, Sum::All { most_sat: 0 }, vec![], how).await {
+    match send(cluster, command, address, Sum::All { most_sat: 0 }, vec![], how).await {
         Err(failure) if failure.field.as_deref() == Some("max_fee_sat") => Ok(None),
         answer => answer.map(Some),
     }
@@ -116,16 +150,15 @@ enum Sum {
     All { most_sat: i64 },
 }
 
-/// `payees` says who gets how much, as the user has typed it.
 async fn send(
     cluster: &Cluster,
-    payees: &str,
+    command: &Spellings,
     address: String,
     sum: Sum,
     mut more_payouts: Vec<v1::Payout>,
     how: How,
 ) -> Result<Output, Failure> {
-    let key = how.once.stored_key(cluster, &format!("send {payees}")).await?;
+    let key = how.once.stored_key(cluster, command).await?;
     let is_estimated = how.fee_rate.is_none() && how.max_fee.is_none();
     for payout in &mut more_payouts {
         let what = orders::payout(&payout.address, payout.amount_sat.unsigned_abs());
@@ -166,4 +199,20 @@ async fn send(
     let sent = shown::json(&cluster.on_leader(Call::Patient(Some(&key)), call).await?);
     let text = fields(&sent, &["txid", "first_txid", "amount_sat", "fee_sat"]);
     Ok(Output::ok(sent, text))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_payee_has_one_parsed_spelling() {
+        const ADDRESS: &str = "bcrt1qw508d6qejxtdg4y5r3zarvary0c5xw7kygt080";
+        let capitals = ADDRESS.to_uppercase();
+        for typed in [ADDRESS, capitals.as_str(), format!("bitcoin:{capitals}?label=rent").as_str()] {
+            let address = lookup::parse(typed).unwrap().address.unwrap();
+            assert_eq!(parsed(typed, &address, "5"), [format!("send {ADDRESS}=5")]);
+        }
+        assert_eq!(parsed("\u{20bf}Alice@Example.com.", ADDRESS, "5")[1], "send alice@example.com=5");
+    }
 }
