@@ -29,6 +29,17 @@ pub const LATE: &str = "late";
 /// Why `SendCoins` refuses a request that has neither `amount_sat` nor `send_all`.
 pub const AMOUNT_MISSING: &str = "is missing: give the amount, or set send_all to send everything";
 
+/// The most entries in any list of a request.
+pub const MOST_ENTRIES: usize = 2000;
+
+/// Refuses a request whose list `field` has more than [`MOST_ENTRIES`].
+pub fn must_be_short(field: &str, entries: usize) -> Result<(), Error> {
+    match entries <= MOST_ENTRIES {
+        true => Ok(()),
+        false => Err(Error::misuse(field, format!("must be at most {MOST_ENTRIES} entries, is {entries}"))),
+    }
+}
+
 /// The domain of the [`ErrorInfo`](tonic_types::ErrorInfo) that every error carries.
 const DOMAIN: &str = "holdfast";
 const RULE: &str = "rule";

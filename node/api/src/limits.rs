@@ -5,7 +5,10 @@
 
 use std::sync::LazyLock;
 
-use holdfast_proto::{error::Error, node::FILE_DESCRIPTOR_SET};
+use holdfast_proto::{
+    error::Error,
+    node::{FILE_DESCRIPTOR_SET, must_be_short},
+};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, ReflectMessage, Value};
 
@@ -19,7 +22,6 @@ const FIELDS: [(&[&str], usize); 5] = [
 ];
 /// Errors may quote such a field, and clients accept only a few KiB of error.
 const OTHER_FIELDS: usize = 512;
-const MOST_ENTRIES: usize = 2000;
 /// These are for other nodes. All other texts are compared or stored in Postgres, which has no NUL.
 const MAY_HAVE_NUL: [&str; 2] = ["description", "payer_note"];
 
@@ -40,22 +42,22 @@ fn check_message(message: &DynamicMessage, path: &str) -> Result<(), Error> {
 }
 
 fn check_value(name: &str, value: &Value, path: &str) -> Result<(), Error> {
-    let at_most = |most: usize, unit: &str, is: usize| match is <= most {
+    let most = FIELDS.iter().find(|(names, _)| names.contains(&name)).map_or(OTHER_FIELDS, |(_, most)| *most);
+    let must_fit = |bytes: usize| match bytes <= most {
         true => Ok(()),
-        false => Err(Error::misuse(path, format!("must be at most {most} {unit}, is {is}"))),
+        false => Err(Error::misuse(path, format!("must be at most {most} bytes, is {bytes}"))),
     };
-    let most_bytes = FIELDS.iter().find(|(names, _)| names.contains(&name)).map_or(OTHER_FIELDS, |(_, most)| *most);
     match value {
         Value::String(text) if text.contains('\0') && !MAY_HAVE_NUL.contains(&name) => {
             Err(Error::misuse(path, "must not contain NUL"))
         }
-        Value::String(text) => at_most(most_bytes, "bytes", text.len()),
-        Value::Bytes(bytes) => at_most(most_bytes, "bytes", bytes.len()),
+        Value::String(text) => must_fit(text.len()),
+        Value::Bytes(bytes) => must_fit(bytes.len()),
         // A client's call keeps the names of its fields when a gateway submits it.
         Value::Message(call) if call.descriptor().name().ends_with("Request") => check_message(call, ""),
         Value::Message(message) => check_message(message, &format!("{path}.")),
         Value::List(entries) => {
-            at_most(MOST_ENTRIES, "entries", entries.len())?;
+            must_be_short(path, entries.len())?;
             entries.iter().try_for_each(|entry| check_value(name, entry, path))
         }
         _ => Ok(()),
@@ -103,7 +105,10 @@ fn dynamic(descriptor: MessageDescriptor, message: &impl Message) -> Option<Dyna
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::{identity::Role, node::v1};
+    use holdfast_proto::{
+        identity::Role,
+        node::{MOST_ENTRIES, v1},
+    };
     use prost_reflect::Kind;
 
     use super::*;

@@ -169,6 +169,8 @@ impl Call {
         mut request: v1::SendCoinsRequest,
         from: RateFrom,
     ) -> Result<v1::SendCoinsResponse, Status> {
+        // With an order for each payee, a longer list would be too large for the leader to read and to refuse.
+        node::must_be_short("more_payouts", request.more_payouts.len()).map_err(node::status)?;
         if request.send_when_approved && request.idempotency_key.is_empty() {
             return Err(misuse("idempotency_key", "is needed with send_when_approved".to_owned()));
         }

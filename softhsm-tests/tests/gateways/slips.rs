@@ -23,6 +23,9 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     let limited = Rest::with_role(&gateway, "spend", &["--max-payment", "1000sat"])?;
     nothing_is_sent_under_a_key_that_would_be_ignored(&whole).await?;
     nothing_is_sent_without_an_amount(&scene, &whole).await?;
+    let payouts = vec![json!({ "address": payee(0), "amount_sat": 1000 }); 9000];
+    let long = json!({ "address": payee(1), "amount_sat": 1000, "more_payouts": payouts, "idempotency_key": "long" });
+    assert_eq!(whole.call(SEND, long).await?.1["field"], "more_payouts");
 
     let mut events = shop.open("GET /holdfast/v1/events?topics=EVENT_TOPIC_WITHDRAWAL", Value::Null).await?;
     let [one, other] = [(1, 30_000), (2, 40_000)].map(|(to, sat)| json!({ "address": payee(to), "amount_sat": sat }));
