@@ -174,6 +174,12 @@ async fn p2_a_repeated_invoice_is_in_doubt_and_each_attempt_has_its_key() -> Res
     assert_eq!(rest.ok(PAY, request("first")).await?["status"], "PAYMENT_STATUS_FAILED");
     scene.receive(alice, 500_000_000).await?;
     scene.in_flight(0).await?;
+    // A close makes the leader ask for the pause at once. Nothing tells it of the end before the payment.
+    scene.ok(&["signer", "pause"]);
+    assert!(scene.fails(&["channel", "close", &scene.channel_with(alice).await?.channel_id]).contains("paused"));
+    let (_, refused) = rest.call("POST /holdfast/v1/invoices", json!({})).await?;
+    assert_eq!(cause(&refused), ["REFUSED", "paused"]);
+    scene.ok(&["signer", "resume"]);
     assert_eq!(rest.ok(PAY, request("second")).await?["status"], "PAYMENT_STATUS_SUCCEEDED");
 
     let mut events =

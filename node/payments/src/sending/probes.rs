@@ -98,6 +98,7 @@ impl Sending {
         attempts: i32,
     ) -> Result<v1::ProbeResponse, Error> {
         self.calls.must_run()?;
+        self.calls.confirm_pause().await;
         self.calls.must_sign()?;
         // The pathfinder sees all the HTLCs as one payment.
         let series = PaymentId(self.keys.get_secure_random_bytes());

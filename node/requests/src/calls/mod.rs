@@ -19,6 +19,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitQueue};
@@ -33,6 +34,7 @@ use holdfast_signer_client::RemoteKeys;
 use tokio::{
     sync::{Mutex, MutexGuard, OwnedMutexGuard, watch},
     task::spawn_blocking,
+    time::sleep,
 };
 
 use self::{
@@ -40,6 +42,9 @@ use self::{
     key_use::KeyUse,
 };
 use crate::spend::Permit;
+
+/// Signers that share a guard look for each other's changes twice a second.
+const SIGNERS_AGREE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Everything that executes operators' requests must share one instance.
 pub struct Calls {
@@ -92,6 +97,23 @@ impl Calls {
     /// Fails while an operator has paused signing. Requests that need the signer would only wait.
     pub fn must_sign(&self) -> Result<(), Error> {
         self.paused_by.borrow().as_deref().map_or(Ok(()), |by| Err(paused(by)))
+    }
+
+    /// Asks a signer whether the pause that we know of still lasts. Call this before [`Self::must_sign`] can refuse a caller:
+    /// the replica polls only once a second, and a client refunds a payment that was refused right after a resume.
+    pub async fn confirm_pause(&self) {
+        // The operator has told only one signer, and ours may hear of that a moment later.
+        let second_look = self.keys.info().shared_guard.then_some(SIGNERS_AGREE_WITHIN);
+        for delay in [Duration::ZERO].into_iter().chain(second_look) {
+            if self.must_sign().is_ok() {
+                return;
+            }
+            sleep(delay).await;
+            let keys = self.keys.clone();
+            // Without an answer, the last one stands.
+            let Ok(Ok(by)) = spawn_blocking(move || keys.paused_by()).await else { return };
+            self.set_paused(by);
+        }
     }
 
     /// Call this whenever `by` may have changed.
@@ -231,6 +253,7 @@ impl Calls {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        self.confirm_pause().await;
         let (kv, reader) = (self.kv.clone(), self.reader.clone());
         let turn = key.as_ref().map(|key| key.key.clone());
         let whole = async move {

@@ -50,6 +50,7 @@ impl Channels {
             return Err(wrong("spends a UTXO of the node's own wallet: open the channels without a PSBT".into()));
         }
         let tx = proposal.transaction();
+        self.calls.confirm_pause().await;
         self.calls.must_sign()?;
         self.change_funding(id, |locked, mut funding| {
             self.must_match(&funding, "psbt", tx)?;
