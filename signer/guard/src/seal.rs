@@ -140,7 +140,8 @@ pub(super) fn sha256(bytes: &[u8]) -> [u8; 32] {
 
 /// The content of a record, without proof that it is authentic.
 pub(super) fn claimed<T: DeserializeOwned>(sealed: &[u8]) -> Option<T> {
-    postcard::take_from_bytes(sealed.get(HEADER..)?).ok().map(|(content, _)| content)
+    let (content, _) = sealed.get(HEADER..)?.split_last_chunk::<MAC>()?;
+    postcard::take_from_bytes(content).ok().map(|(content, _)| content)
 }
 
 /// Whether a page says that it follows `before`: its content begins with the MAC of the page before.

@@ -6,6 +6,7 @@ mod attempts;
 mod full_catalogs;
 mod hostile;
 mod month;
+mod releases;
 mod reserved;
 mod starvation;
 mod unpaid;

@@ -52,10 +52,13 @@ pub mod term;
 pub mod time;
 pub mod wallet;
 
-use std::fmt;
+use std::{fmt, marker::PhantomData};
 
 use holdfast_proto::error::Error;
-use serde::{Deserialize, Deserializer};
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, SeqAccess, Visitor},
+};
 
 pub use self::limits::{Blocks, RulesConfig};
 
@@ -232,7 +235,48 @@ impl From<Refusal> for Error {
     }
 }
 
-/// For fields that records of earlier versions lack: those end before the field.
+/// For fields that records of earlier versions lack: those end right before the field. A field that has begun must decode,
+/// because a default in its place would forget money or a policy.
 fn or_default<'de, T: Deserialize<'de> + Default, D: Deserializer<'de>>(deserializer: D) -> Result<T, D::Error> {
-    Ok(T::deserialize(deserializer).unwrap_or_default())
+    deserializer.deserialize_tuple(1, LastField(PhantomData))
+}
+
+/// Reads a field as a tuple of one. In postcard, that has the same bytes, and tells whether any are left.
+struct LastField<T>(PhantomData<T>);
+
+impl<'de, T: Deserialize<'de> + Default> Visitor<'de> for LastField<T> {
+    type Value = T;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a field, or the end of the record")
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut tuple: A) -> Result<T, A::Error> {
+        // Postcard gives no hint if fewer bytes than elements are left.
+        if tuple.size_hint().is_none() {
+            return Ok(T::default());
+        }
+        tuple.next_element()?.ok_or_else(|| de::Error::invalid_length(0, &self))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{allowance::Spending, channel::Bytes, node::NodeState};
+
+    #[test]
+    fn a_record_may_end_before_a_field_but_not_inside_it() {
+        let read = |stored: &[u8]| postcard::from_bytes::<Spending>(stored).ok().map(|it| it.fees_msat);
+        assert_eq!(read(&[1, 5]), Some(0));
+        assert_eq!(read(&[1, 5, 0x80, 1]), Some(128));
+        assert_eq!(read(&[1, 5, 0x80]), None);
+    }
+
+    #[test]
+    fn a_policy_that_does_not_decode_is_not_taken_for_none() {
+        let without = postcard::to_vec(&NodeState::new(Bytes([2; 33]), "regtest".into())).unwrap();
+        for policy in [&[1][..], &[1, 1], &[2]] {
+            assert!(postcard::from_bytes::<NodeState>(&[&without[..], policy].concat()).is_err(), "{policy:?}");
+        }
+    }
 }

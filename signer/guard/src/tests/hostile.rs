@@ -19,8 +19,8 @@ use serde::{Serialize, Serializer, ser::SerializeTuple};
 use super::*;
 
 /// What a sealed record has before and after its content.
-const HEADER: usize = 9;
-const MAC: usize = 32;
+pub(super) const HEADER: usize = 9;
+pub(super) const MAC: usize = 32;
 
 #[test]
 fn no_record_makes_a_signer_panic() {
@@ -73,7 +73,7 @@ fn fuzz_guard_records() {
 }
 
 /// Bytes that are stored as they are.
-struct Raw<'a>(&'a [u8]);
+pub(super) struct Raw<'a>(pub(super) &'a [u8]);
 
 impl Serialize for Raw<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
