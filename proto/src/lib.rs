@@ -3,7 +3,7 @@
 //! - [`signer`], [`node`], [`front`]: the generated messages; [`lightning`]: conversions to LDK's types and back;
 //! - [`roles`]: who may make which call; [`scid`]: short channel ids as text;
 //! - [`shares`]: the parts of the loss bound; [`closing`]: what closes can cost on top of it;
-//! - [`encoded`]: gRPC with messages that stay encoded;
+//! - [`encoded`]: gRPC with messages that stay encoded; [`durable`]: files that are replaced whole;
 //! - [`error`]: why a call failed, and what to do; [`doubt`]: that it may have been carried out before;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay; [`quorum`]: approvers' votes on them;
@@ -42,6 +42,7 @@ pub mod amounts;
 pub mod buffers;
 pub mod closing;
 pub mod doubt;
+pub mod durable;
 pub mod encoded;
 pub mod error;
 pub mod front;

@@ -2,14 +2,16 @@
 
 use std::{
     collections::BTreeSet,
-    fs,
     path::{Path, PathBuf},
 };
 
 use rcgen::{CertificateRevocationListParams, KeyIdMethod, RevokedCertParams, SerialNumber};
 
-use super::{Authority, CA_CERTIFICATE, PkiError, first_certificate, now, read, write_new};
-use crate::tls::{Revoked, TlsError, parse};
+use super::{Authority, CA_CERTIFICATE, PkiError, first_certificate, now, read};
+use crate::{
+    durable,
+    tls::{Revoked, TlsError, parse},
+};
 
 const LIST: &str = "-----BEGIN X509 CRL-----";
 
@@ -56,10 +58,6 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     let certificates = ca.pem.split(LIST).next().unwrap_or_default().trim_end();
     let pem = format!("{certificates}\n{}", list.signed_by(&ca.issuer)?.pem()?);
 
-    let new = file.with_extension("pem.new");
-    // An interrupted run may have left one.
-    let _ = fs::remove_file(&new);
-    write_new(&new, pem.as_bytes(), 0o644)?;
-    fs::rename(&new, &file).map_err(|source| PkiError::Write { file: file.clone(), source })?;
+    durable::replace(&file, pem.as_bytes(), 0o644).map_err(|source| PkiError::Write { file: file.clone(), source })?;
     Ok(file)
 }

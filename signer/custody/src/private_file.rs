@@ -1,13 +1,14 @@
 //! Files that only their owner may read: secrets, sealed seeds, backup shares.
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Read, Write},
-    os::unix::fs::{MetadataExt, OpenOptionsExt},
+    fs::File,
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
 };
 
 use holdfast_input::file;
+use holdfast_proto::durable;
 use holdfast_signer_keys::{error::CustodyError, memory::LockedBytes};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
@@ -126,39 +127,14 @@ pub fn read(path: &Path, what: &str) -> Result<LockedBytes, CustodyError> {
 
 /// Writes a new file with mode 0600, atomically. It is durable when this returns. Fails if the file exists.
 pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
-    write(path, content, RenameFlags::NOREPLACE)
+    let draft = durable::own_draft(path)?;
+    let rename = || Ok(renameat_with(CWD, &draft, CWD, path, RenameFlags::NOREPLACE)?);
+    durable::install(&draft, content, 0o600, rename).map(drop)
 }
 
 /// Like [`create`], but replaces an existing file.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    write(path, content, RenameFlags::empty())
-}
-
-fn write(path: &Path, content: &[u8], flags: RenameFlags) -> io::Result<()> {
-    let directory = parent(path);
-    let name = path.file_name().ok_or_else(|| io::Error::from(io::ErrorKind::InvalidInput))?;
-    let mut draft = name.to_owned();
-    draft.push(format!(".{}.new", std::process::id()));
-    let draft = directory.join(draft);
-    let written = (|| {
-        let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&draft)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        renameat_with(CWD, &draft, CWD, path, flags)?;
-        File::open(&directory)?.sync_all()
-    })();
-    if written.is_err() {
-        // Fails if there is no draft, which is fine.
-        let _ = fs::remove_file(&draft);
-    }
-    written
-}
-
-fn parent(path: &Path) -> PathBuf {
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent.to_owned(),
-        _ => PathBuf::from("."),
-    }
+    durable::replace(path, content, 0o600)
 }
 
 /// The files of systemd credentials have an ACL, which shows as group bits. It is harmless, because only the service
@@ -177,7 +153,7 @@ fn wrong(path: &Path, what: &str, why: &str) -> CustodyError {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::PermissionsExt;
+    use std::{fs, os::unix::fs::PermissionsExt};
 
     use super::*;
 

@@ -4,14 +4,14 @@
 //! one does no harm: the replicas have marks too.
 
 use std::{
-    fs::{self, File},
-    io::{self, Write},
+    fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     thread,
     time::Duration,
 };
 
+use holdfast_proto::durable;
 use holdfast_signer::service::SignerCore;
 
 use super::failure::{Exit, Failure};
@@ -66,12 +66,7 @@ impl MarkFile {
             Some(mark) if mark != *written => mark,
             _ => return Ok(()),
         };
-        let beside = self.path.with_extension("mark.new");
-        let mut file = File::create(&beside)?;
-        file.write_all(&mark)?;
-        // Without this, a power loss could leave an empty file. An older mark would be good enough.
-        file.sync_data()?;
-        fs::rename(&beside, &self.path)?;
+        durable::replace_via(&self.path.with_extension("mark.new"), &self.path, &mark, 0o666)?;
         *written = mark;
         Ok(())
     }

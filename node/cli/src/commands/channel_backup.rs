@@ -1,13 +1,15 @@
 //! `holdfast channel-backup`.
 
 use std::{
-    fs,
-    io::{self, Write},
+    io,
     path::{Path, PathBuf},
 };
 
 use holdfast_ops::exit::Exit;
-use holdfast_proto::node::{Word, timestamp, unix_ms, v1};
+use holdfast_proto::{
+    durable,
+    node::{Word, timestamp, unix_ms, v1},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
@@ -54,7 +56,7 @@ impl Command {
                 let json = json!(backup);
                 let text = format!("{json:#}");
                 let Some(path) = out else { return Ok(Output::ok(json, text)) };
-                replace(&path, &text)
+                durable::replace(&path, format!("{text}\n").as_bytes(), 0o666)
                     .map_err(|error| Failure::new(Exit::Io, format!("{}: {error}", path.display())))?;
                 let text = format!("wrote {count} channel{} to {}", if count == 1 { "" } else { "s" }, path.display());
                 Ok(Output::ok(json!({ "file": path, "channels": count }), text))
@@ -198,44 +200,11 @@ impl From<Entry> for v1::ChannelBackupEntry {
     }
 }
 
-/// Replaces a file atomically: even after a crash, a reader finds the old content or the new.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let mut name = path.file_name().unwrap_or_default().to_owned();
-    name.push(format!(".{}.new", std::process::id()));
-    let new = folder.join(name);
-    // Must be a new file, so that nobody can redirect the write with a link.
-    let mut file = fs::File::create_new(&new)?;
-    let written = (|| {
-        writeln!(file, "{text}")?;
-        file.sync_all()?;
-        fs::rename(&new, path)?;
-        fs::File::open(folder)?.sync_all()
-    })();
-    if written.is_err() {
-        // The caller reports the first error. The new file may not exist.
-        let _ = fs::remove_file(&new);
-    }
-    written
-}
-
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use std::fs;
 
-    #[test]
-    fn a_file_is_replaced_atomically_and_a_failure_leaves_nothing_behind() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("backup.json");
-        replace(&file, "one").unwrap();
-        replace(&file, "two").unwrap();
-        assert_eq!(fs::read_to_string(&file).unwrap(), "two\n");
-        // A folder is in the way.
-        let taken = folder.path().join("taken");
-        fs::create_dir_all(taken.join("inside")).unwrap();
-        assert!(replace(&taken, "three").is_err());
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 2);
-    }
+    use super::*;
 
     #[test]
     fn an_invalid_backup_is_reported_with_its_file_and_the_reason() {

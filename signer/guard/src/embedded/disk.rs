@@ -8,10 +8,15 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use holdfast_proto::durable;
+
 use super::{
     LOG,
     archive::{Files, InMemory},
 };
+
+/// Only the signer's user may read the store.
+const MODE: u32 = 0o600;
 use crate::store::Archive;
 
 /// Every write is durable when its method returns `Ok`.
@@ -87,13 +92,7 @@ impl Folder {
         if self.lock.is_none() {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, "the store was opened for reading only"));
         }
-        let beside = path.with_extension("new");
-        let mut file = options().truncate(true).create(true).open(&beside)?;
-        file.write_all(content)?;
-        file.sync_all()?;
-        fs::rename(&beside, path)?;
-        File::open(&self.path)?.sync_all()?;
-        Ok(file)
+        durable::replace_via(&path.with_extension("new"), path, content, MODE)
     }
 }
 
@@ -198,7 +197,7 @@ impl Disk for Nowhere {
 
 pub(super) fn options() -> OpenOptions {
     let mut options = OpenOptions::new();
-    options.read(true).write(true).mode(0o600);
+    options.read(true).write(true).mode(MODE);
     options
 }
 

@@ -1,15 +1,16 @@
 //! Reads and writes the files of `init`, which may all be secret.
 
 use std::{
-    fs::{self, DirBuilder, OpenOptions},
-    io::{self, Write},
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt},
+    fs::{self, DirBuilder},
+    io,
+    os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
 };
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_input::file;
 use holdfast_ops::exit::Exit;
+use holdfast_proto::durable;
 use zeroize::Zeroizing;
 
 use crate::failure::Failure;
@@ -45,14 +46,9 @@ pub fn copy(from: &Path, to: &Path) -> Result<(), Failure> {
 
 /// Replaces a file at once, in a folder that only its owner may enter.
 pub fn put(file: &Path, content: &str, mode: u32) -> Result<(), Failure> {
-    let new = file.with_file_name(".new");
-    remove(&new)?;
     let write = || {
         DirBuilder::new().recursive(true).mode(0o700).create(file.parent().unwrap_or(file))?;
-        let mut handle = OpenOptions::new().write(true).create_new(true).mode(mode).open(&new)?;
-        handle.write_all(content.as_bytes())?;
-        handle.sync_all()?;
-        fs::rename(&new, file)
+        durable::replace_via(&file.with_file_name(".new"), file, content.as_bytes(), mode).map(drop)
     };
     write().map_err(cannot_write(file))
 }
