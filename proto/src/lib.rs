@@ -5,6 +5,7 @@
 //! - [`shares`]: the parts of the loss bound; [`closing`]: what closes can cost on top of it;
 //! - [`encoded`]: gRPC with messages that stay encoded; [`durable`]: files that are replaced whole;
 //! - [`error`]: why a call failed, and what to do; [`doubt`]: that it may have been carried out before;
+//! - [`client_key`]: the idempotency key of a call;
 //! - [`identity`], [`pki`], [`tls`]: identities, certificates, and connections that verify them;
 //! - [`signers`]: operators' calls to the signers; [`orders`]: their signed orders to pay; [`quorum`]: approvers' votes on them;
 //! - [`receipts`]: the signers' word that a payment has arrived; [`fundings`]: that another wallet may fund channels.
@@ -40,6 +41,7 @@ include!(concat!(env!("OUT_DIR"), "/calls.rs"));
 pub mod absence;
 pub mod amounts;
 pub mod buffers;
+pub mod client_key;
 pub mod closing;
 pub mod doubt;
 pub mod durable;

@@ -7,10 +7,7 @@ use std::{fmt, str::FromStr};
 
 use bitcoin::hashes::{Hash, sha256};
 
-use crate::{error::Error, node::v1::OwnedKind};
-
-/// The most bytes that an idempotency key may have.
-const LONGEST_KEY: usize = 256;
+use crate::{client_key, error::Error, node::v1::OwnedKind};
 
 /// A name of letters, digits, hyphens and underscores. So it needs no escaping in a key or in SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +32,7 @@ impl Scope {
         let prefix = self.prefix(kind);
         if key.is_empty() || key.starts_with(&prefix) {
             key.to_owned()
-        } else if prefix.len() + key.len() <= LONGEST_KEY {
+        } else if prefix.len() + key.len() <= client_key::LONGEST {
             format!("{prefix}{key}")
         } else {
             format!("{prefix}{}", sha256::Hash::hash(key.as_bytes()))

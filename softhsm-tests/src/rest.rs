@@ -3,13 +3,22 @@
 use std::{fs, path::Path, time::Duration};
 
 use anyhow::{Context, Result, anyhow, bail};
-use holdfast_local::{Gateway, wait::unanswered};
+use holdfast_local::{Gateway, fresh_key, wait::unanswered};
 use reqwest::{Certificate, Client, Method, RequestBuilder, Response};
 use serde_json::Value;
 use tokio::time::timeout;
 
 /// Longer than a gateway waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(90);
+
+/// The gateway's routes that demand an idempotency key.
+pub const PAYING_ROUTES: [&str; 5] = [
+    "POST /holdfast/v1/payments/invoice",
+    "POST /holdfast/v1/payments/offer",
+    "POST /holdfast/v1/payments/keysend",
+    "POST /holdfast/v1/refunds",
+    "POST /holdfast/v1/wallet/transactions",
+];
 
 /// Cheap to clone.
 #[derive(Clone)]
@@ -64,8 +73,12 @@ impl Rest {
         Ok(self.header.iter().fold(request, |request, (name, value)| request.header(*name, value)))
     }
 
-    /// Waits for the head of the answer. A `body` of null is left out.
-    pub async fn open(&self, route: &str, body: Value) -> Result<Lines> {
+    /// Waits for the head of the answer. A `body` of null is left out. One that pays gets a fresh key, unless it has the
+    /// field.
+    pub async fn open(&self, route: &str, mut body: Value) -> Result<Lines> {
+        if let (true, Some(fields)) = (PAYING_ROUTES.contains(&route), body.as_object_mut()) {
+            fields.entry("idempotency_key").or_insert_with(|| fresh_key().into());
+        }
         let request = self.request(route)?;
         Lines::of(if body.is_null() { request } else { request.json(&body) }).await.with_context(|| route.to_owned())
     }

@@ -30,7 +30,7 @@ pub use traffic::{books, crowd, load, market};
 pub use bitcoind::Bitcoind;
 pub use counterparty::{Counterparty, Outcome};
 pub use deployment::{Builder, Deployment};
-pub use files::add_to_configuration;
+pub use files::{add_to_configuration, fresh_key};
 pub use front::Front;
 pub use gateway::Gateway;
 pub use host::Host;

@@ -110,7 +110,7 @@ mod tests {
             let did = [
                 client.list_payments(v1::ListPaymentsRequest::default()).await.map(drop),
                 client.create_invoice(v1::CreateInvoiceRequest::default()).await.map(drop),
-                client.send_coins(v1::SendCoinsRequest::default()).await.map(drop),
+                client.pay_invoice(v1::PayInvoiceRequest::default()).await.map(drop),
                 client
                     .close_channel(v1::CloseChannelRequest { channel_id: "x".into(), ..Default::default() })
                     .await

@@ -11,6 +11,7 @@ mod door;
 mod events;
 mod figures;
 mod health;
+mod keys;
 mod ledger;
 mod limits;
 mod metrics;

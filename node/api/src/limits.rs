@@ -149,7 +149,11 @@ mod tests {
         let mut client = fixture.client(Role::Operator, "o").await;
         let offer = |bytes| v1::CreateOfferRequest { description: "a".repeat(bytes), ..Default::default() };
         client.create_offer(offer(4096)).await.unwrap();
-        let coins = v1::SendCoinsRequest { utxos: vec![String::new(); MOST_ENTRIES + 1], ..Default::default() };
+        let coins = v1::SendCoinsRequest {
+            utxos: vec![String::new(); MOST_ENTRIES + 1],
+            idempotency_key: "a".into(),
+            ..Default::default()
+        };
         let channel = v1::ChannelBackupEntry { channel_id: "a".repeat(OTHER_FIELDS + 1), ..Default::default() };
         let backup = v1::RecoverChannelsRequest { channels: vec![channel], ..Default::default() };
         let filter = v1::ListPaymentsRequest { label: "a\0".into(), ..Default::default() };

@@ -32,7 +32,7 @@ use crate::{
     Backend, Metrics, NodeOps,
     door::Door,
     events::{self, Places},
-    ledger, limits,
+    keys, ledger, limits,
     ops::CALLER,
     paging::{Query, Rows, first_page, lazy_page, log_page, page, wanted},
     serving,
@@ -112,8 +112,11 @@ impl encoded::Node for Service {
         let (caller, result) = match caller {
             Ok(caller) => {
                 let span = traced(method, &request);
-                let run = self.run(method, &caller.name, request.into_inner()).instrument(span);
-                let result = CALLER.scope(caller.name.clone(), run).await;
+                let run = async {
+                    keys::check(&*self.backend, method, &request).await?;
+                    self.run(method, &caller.name, request.into_inner()).await
+                };
+                let result = CALLER.scope(caller.name.clone(), run.instrument(span)).await;
                 (caller.to_string(), result)
             }
             Err(error) => (String::new(), Err(error)),

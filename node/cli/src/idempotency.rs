@@ -9,7 +9,7 @@ use std::{
 };
 
 use holdfast_ops::exit::Exit;
-use holdfast_proto::node;
+use holdfast_proto::{client_key::ClientKey, error::Error, node};
 use serde_json::json;
 
 use crate::{
@@ -27,8 +27,13 @@ pub struct Once {
 }
 
 /// Refuses an empty key, such as an unset shell variable. Taken for no key, it would let a repeated command pay again.
-pub fn given_key(text: &str) -> Result<String, &'static str> {
-    if text.is_empty() { Err("the key is empty: give one, or omit the option") } else { Ok(text.to_owned()) }
+pub fn given_key(text: &str) -> Result<String, String> {
+    match ClientKey::parse(text) {
+        Ok(key) => Ok(key.as_str().to_owned()),
+        Err(_) if text.is_empty() => Err("the key is empty: give one, or omit the option".to_owned()),
+        Err(Error::Misuse { why, .. }) => Err(format!("the key {why}")),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 impl Once {

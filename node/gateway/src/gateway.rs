@@ -116,6 +116,8 @@ pub struct Call {
     pub arrival: (std::time::Instant, v1::Moment),
     pub ticket: Arc<Ticket>,
     pub is_subscription: bool,
+    /// Why the client's idempotency key may begin nothing new, if it may not.
+    pub key_flaw: Option<String>,
 }
 
 impl Call {

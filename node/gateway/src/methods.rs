@@ -159,8 +159,15 @@ impl Method {
         };
         ticket.await_body();
         let is_subscription = self.is_subscription();
-        let call =
-            Call { gateway: gateway.clone(), token: Arc::new(token), patience, arrival, ticket, is_subscription };
+        let call = Call {
+            gateway: gateway.clone(),
+            token: Arc::new(token),
+            patience,
+            arrival,
+            ticket,
+            is_subscription,
+            key_flaw: None,
+        };
         Ok((Admitted { method: self, call, turn: self.turn().await?, replies: Mutex::default() }, open))
     }
 

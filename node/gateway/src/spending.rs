@@ -3,7 +3,7 @@
 //! An order covers only what the client has asked for, as the gateway itself parses it. Nothing that a replica says
 //! decides who is paid.
 //!
-//! A client without idempotency keys repeats a call after its approval. So the order must not name a key of ours.
+//! A client of LND's API has no keys, and repeats a call after its approval. So the order must not name a key of ours.
 
 use std::sync::Arc;
 
@@ -171,9 +171,6 @@ impl Call {
     ) -> Result<v1::SendCoinsResponse, Status> {
         // With an order for each payee, a longer list would be too large for the leader to read and to refuse.
         node::must_be_short("more_payouts", request.more_payouts.len()).map_err(node::status)?;
-        if request.send_when_approved && request.idempotency_key.is_empty() {
-            return Err(misuse("idempotency_key", "is needed with send_when_approved".to_owned()));
-        }
         let has_key = !request.idempotency_key.is_empty();
         self.give_key(OwnedKind::Transaction, &mut request.idempotency_key)?;
         // Approvers see the orders with one id as one request.

@@ -91,7 +91,7 @@ async fn lookups_and_streams_continue_and_no_imported_hash_is_paid_twice() -> Re
     assert_eq!(Rest::with_role(&to, "read", &["--scope", "shop"])?.get("/v1/invoices").await?["invoices"], json!([]));
     assert!(pay(&ours, &paid).await?.to_string().contains("invoice is already paid"));
     let (status, _) = ours.call("POST /holdfast/v1/payments/invoice", json!({ "invoice": paid })).await?;
-    assert_eq!(status, 500);
+    assert_eq!(status, 409);
     let (status, _) = ours.call("POST /v2/invoices/hodl", json!({ "hash": invoices[2]["r_hash"] })).await?;
     assert_eq!(status, 409);
     // This node has no channel, but it may try again what has failed.

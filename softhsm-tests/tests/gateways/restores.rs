@@ -4,7 +4,7 @@ use std::{fs, time::Duration};
 
 use anyhow::Result;
 use bitcoin::{Address, Amount};
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, fresh_key};
 use holdfast_proto::node::{duration, v1};
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -226,12 +226,13 @@ async fn p6_offers_and_internal_payments_are_restored_although_nobody_repeats_th
         };
         anyhow::Ok(scene.leader().await?.1.pay_offer(request).await?.into_inner())
     };
-    // Neither a key nor an order tells this failure from a lost retry.
+    // No order tells this failure from a lost retry.
     let unroutable = v1::SendKeysendRequest {
         node_id: "02".repeat(33),
         amount_msat: 1000,
         wait: Some(duration(PROMPT)),
         retry_for: Some(duration(Duration::from_secs(1))),
+        idempotency_key: fresh_key(),
         ..Default::default()
     };
     let failure = scene.leader().await?.1.send_keysend(unroutable).await?.into_inner();

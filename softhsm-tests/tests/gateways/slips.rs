@@ -6,7 +6,7 @@ use holdfast_local::Deployment;
 use holdfast_proto::node::v1::{self, node_client::NodeClient};
 use holdfast_softhsm_tests::{
     Scene,
-    rest::{Lines, Rest, number, text},
+    rest::{Lines, PAYING_ROUTES, Rest, number, text},
 };
 use serde_json::{Value, json};
 
@@ -22,6 +22,7 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     let shop = Rest::with_role(&gateway, "spend", &["--scope", "shop"])?;
     let limited = Rest::with_role(&gateway, "spend", &["--max-payment", "1000sat"])?;
     nothing_is_sent_under_a_key_that_would_be_ignored(&whole).await?;
+    nothing_is_sent_without_a_clear_key(&scene, &whole, &shop).await?;
     nothing_is_sent_without_an_amount(&scene, &whole).await?;
     let payouts = vec![json!({ "address": payee(0), "amount_sat": 1000 }); 9000];
     let long = json!({ "address": payee(1), "amount_sat": 1000, "more_payouts": payouts, "idempotency_key": "long" });
@@ -83,12 +84,19 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     }
     assert_eq!(scene.ok(&["wallet", "withdrawal", "batch"])["txid"], merged["txid"]);
 
-    let sweep = json!({ "address": payee(4), "send_all": true, "idempotency_key": "sweep " });
+    let sweep = json!({ "address": payee(4), "send_all": true, "idempotency_key": "sweep" });
     assert_eq!(cause(&limited.call(SEND, sweep.clone()).await?.1), ["REFUSED", "token-limit"]);
     let swept = whole.ok(SEND, sweep.clone()).await?;
     assert_eq!(scene.balance().await?.onchain_spendable_sat, 0);
     // Neither a limit nor the form of version 0.8 denies what was sent.
     assert_eq!(limited.ok(SEND, sweep).await?, swept);
+    assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep" })).await?, swept);
+    // Version 0.9 has paid under keys that begin nothing today. Their repeats and lookups still find that.
+    let (postgres, repeat) = (scene.postgres().client().await?, json!({ "address": payee(4), "send_all": true }));
+    let respell = "UPDATE holdfast.payment_keys SET key = $1 WHERE key LIKE 'sw%'";
+    postgres.execute(respell, &[&"sw\u{fffd}ep"]).await?;
+    assert_eq!(with_header(&whole, SEND, b"sw\xe9ep", &repeat).await?, swept);
+    postgres.execute(respell, &[&"sweep "]).await?;
     assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep " })).await?, swept);
     assert_eq!(look_up(&whole, "sweep%20").await?["txid"], swept["txid"]);
     Ok(())
@@ -106,6 +114,38 @@ async fn nothing_is_sent_under_a_key_that_would_be_ignored(rest: &Rest) -> Resul
     Ok(())
 }
 
+async fn nothing_is_sent_without_a_clear_key(scene: &Scene, whole: &Rest, shop: &Rest) -> Result<()> {
+    let must_say = |refusal: Value, why: &str| {
+        assert!(refusal["field"] == "idempotency_key" && text(&refusal["message"]).contains(why), "{refusal}");
+    };
+    for route in PAYING_ROUTES {
+        must_say(whole.call(route, json!({ "idempotency_key": "" })).await?.1, "is missing");
+    }
+    let request = json!({ "address": payee(0), "amount_sat": 5000 });
+    // The scope hashes the long one, so the leader cannot see its flaw.
+    for (rest, key) in [(whole, vec![0xfc]), (shop, [[0xfc].as_slice(), &[b'k'; 250]].concat())] {
+        must_say(with_header(rest, SEND, &key, &request).await?, "Latin-1");
+    }
+    let refund = json!({ "amount_msat": 5000, "idempotency_key": " a" });
+    must_say(shop.call("POST /holdfast/v1/refunds", refund).await?.1, "whitespace");
+
+    let (_, mut replica) = scene.leader().await?;
+    for (key, why) in [("", "is missing"), ("a ", "whitespace")] {
+        let (address, idempotency_key) = (payee(0), key.to_owned());
+        let send = v1::SendCoinsRequest { address, amount_sat: Some(5000), idempotency_key, ..Default::default() };
+        let refund = v1::CreateRefundRequest { amount_msat: 5000, idempotency_key: key.into(), ..Default::default() };
+        for refusal in [replica.send_coins(send).await.unwrap_err(), replica.create_refund(refund).await.unwrap_err()] {
+            assert!(refusal.message().contains(why), "{refusal}");
+        }
+    }
+    Ok(())
+}
+
+async fn with_header(rest: &Rest, route: &str, key: &[u8], request: &Value) -> Result<Value> {
+    let mut answer = Lines::of(rest.request(route)?.header("Idempotency-Key", key).json(request)).await?;
+    Ok(serde_json::from_str(&answer.next().await?.unwrap_or_default())?)
+}
+
 async fn nothing_is_sent_without_an_amount(scene: &Scene, rest: &Rest) -> Result<()> {
     let to = payee(0);
     for (request, field) in [
@@ -118,7 +158,7 @@ async fn nothing_is_sent_without_an_amount(scene: &Scene, rest: &Rest) -> Result
         let (_, refusal) = rest.call(SEND, request.clone()).await?;
         assert_eq!([&refusal["reason"], &refusal["field"]], ["INVALID_FIELD", field], "{request}: {refusal}");
     }
-    let direct = v1::SendCoinsRequest { address: to, ..Default::default() };
+    let direct = v1::SendCoinsRequest { address: to, idempotency_key: "direct".into(), ..Default::default() };
     let refusal = scene.leader().await?.1.send_coins(direct).await.unwrap_err();
     assert!(refusal.message().starts_with("amount_sat: is missing"), "{refusal}");
     assert_eq!(cause(&look_up(rest, "null").await?), ["NOT_FOUND", ""]);
@@ -171,6 +211,7 @@ async fn p2_a_repeated_invoice_is_in_doubt_and_each_attempt_has_its_key() -> Res
     let invoice = alice.invoice(4_000_000, "fails until we have a balance").await?;
     let hash = super::tracking::hash(&invoice).to_string();
     let request = |key: &str| json!({ "invoice": invoice, "idempotency_key": key, "retry_for": "1s" });
+    assert_eq!(rest.call(PAY, request("")).await?.1["field"], "idempotency_key");
     assert_eq!(rest.ok(PAY, request("first")).await?["status"], "PAYMENT_STATUS_FAILED");
     scene.receive(alice, 500_000_000).await?;
     scene.in_flight(0).await?;
@@ -197,6 +238,10 @@ async fn p2_a_repeated_invoice_is_in_doubt_and_each_attempt_has_its_key() -> Res
         let (_, keyless) = rest.call(PAY, request("")).await?;
         assert_eq!((cause(&keyless), text(&keyless["message"]).contains(&hash)), (["INTERNAL", "no-key"], is_named));
     }
+    let mut direct = tonic::Request::new(v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() });
+    direct.metadata_mut().insert("idempotency-key", "second".parse()?);
+    let doubt = scene.leader().await?.1.pay_invoice(direct).await.unwrap_err();
+    assert!(doubt.message().contains("no-key") && doubt.message().contains(&hash), "{doubt}");
     assert_eq!(cause(&rest.call(PAY, request("third")).await?.1), ["ALREADY_EXISTS", ""]);
     assert_eq!(cause(&look_up(&rest, "second").await?), ["INTERNAL", "key-in-use"]);
     let fresh = alice.invoice(4_000_000, "as a Lightning address would make it").await?;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use anyhow::{Result, ensure};
 use bitcoin::{Address, Amount, Network};
-use holdfast_local::Outcome;
+use holdfast_local::{Outcome, fresh_key};
 use holdfast_proto::node::{signed, v1};
 
 use crate::{
@@ -127,7 +127,7 @@ async fn they_pay(stage: &Stage, payer: &dyn Peer) -> Result<()> {
 async fn we_pay(stage: &Stage, payee: &dyn Peer) -> Result<()> {
     let offer = payee.offer(AMOUNT_MSAT / 2)?;
     let order = stage.operator().order(stage.our_id.parse()?, &offer, None)?;
-    let request = v1::PayOfferRequest { offer, order, ..Default::default() };
+    let request = v1::PayOfferRequest { offer, order, idempotency_key: fresh_key(), ..Default::default() };
     let begun = stage.api().await?.pay_offer(request).await?.into_inner();
     let payment = stage.ended(&begun.payment_id).await?;
     ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{payment:?}");

@@ -1,7 +1,7 @@
 //! Channels that either side opens carry payments of every kind. Bob is an `ldk-node` behind our node.
 
 use anyhow::{Context, Result, ensure};
-use holdfast_local::Outcome;
+use holdfast_local::{Outcome, fresh_key};
 use holdfast_proto::node::{signed, v1};
 use holdfast_softhsm_tests::Scene;
 use ldk_node::{lightning::offers::offer::Offer, payment::PaymentStatus};
@@ -124,7 +124,7 @@ async fn our_offer(stage: &Stage) -> Result<()> {
 async fn their_offer(stage: &Stage) -> Result<()> {
     let offer = stage.peer.offer(AMOUNT_MSAT)?;
     let order = stage.operator().order(stage.our_id.parse()?, &offer, None)?;
-    let request = v1::PayOfferRequest { offer, order, ..Default::default() };
+    let request = v1::PayOfferRequest { offer, order, idempotency_key: fresh_key(), ..Default::default() };
     let payment = stage.api().await?.pay_offer(request).await?.into_inner();
     ensure!(payment.status() == v1::PaymentStatus::Succeeded, "{payment:?}");
     let received = async || stage.peer.received_msat(&payment.payment_hash);

@@ -5,7 +5,7 @@ use std::process::Child;
 
 use anyhow::Result;
 use bitcoin::{Amount, Txid};
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, fresh_key};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     PROMPT, Scene,
@@ -291,7 +291,12 @@ async fn a_refused_send_leaves_no_order_at_the_signers_and_can_be_repeated() {
 
     let (_, mut client) = scene.leader().await.unwrap();
     for address in payees {
-        let without_order = v1::SendCoinsRequest { address, amount_sat: Some(60_000), ..Default::default() };
+        let without_order = v1::SendCoinsRequest {
+            address,
+            amount_sat: Some(60_000),
+            idempotency_key: fresh_key(),
+            ..Default::default()
+        };
         let refused = client.send_coins(without_order).await.unwrap_err();
         assert!(refused.message().contains("no order covers"), "{refused}");
     }

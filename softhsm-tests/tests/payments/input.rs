@@ -1,5 +1,6 @@
 //! Input as people paste and type it, through the command line and the API of a whole node.
 
+use holdfast_local::fresh_key;
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use holdfast_softhsm_tests::Scene;
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
@@ -15,7 +16,10 @@ pub async fn pasted_payees_are_paid(scene: &Scene) {
     let paid = paid.unwrap().into_inner();
     assert_eq!((paid.status(), paid.amount_msat), (PaymentStatus::Succeeded, Some(2_000_000)));
     // Without the URI's amount, this request would be refused.
-    let sent = client.send_coins(v1::SendCoinsRequest { address: uri, ..Default::default() }).await.unwrap();
+    let sent = client
+        .send_coins(v1::SendCoinsRequest { address: uri, idempotency_key: fresh_key(), ..Default::default() })
+        .await
+        .unwrap();
     assert_eq!(sent.into_inner().amount_sat, 2000);
 
     assert!(scene.fails(&["wallet", "send", &address[..address.len() - 1], "2000sat"]).contains("typing mistake"));

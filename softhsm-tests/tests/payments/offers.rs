@@ -3,7 +3,7 @@
 use std::{str::FromStr, time::Duration};
 
 use anyhow::Result;
-use holdfast_local::Probe;
+use holdfast_local::{Probe, fresh_key};
 use holdfast_proto::{
     error::Error,
     node::{
@@ -91,7 +91,12 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
     }
 
     // Alice claims our refund.
-    let request = v1::CreateRefundRequest { amount_msat: 500_000, description: "sorry".into(), ..Default::default() };
+    let request = v1::CreateRefundRequest {
+        amount_msat: 500_000,
+        description: "sorry".into(),
+        idempotency_key: fresh_key(),
+        ..Default::default()
+    };
     let made = client.create_refund(request).await.unwrap().into_inner();
     assert_eq!(made.payment.as_ref().unwrap().status(), PaymentStatus::Pending);
     let listed = client.list_payments(v1::ListPaymentsRequest::default()).await.unwrap().into_inner().payments;
@@ -106,7 +111,8 @@ async fn p2_offers_and_refunds_are_paid_both_ways() {
     assert_eq!((sent.kind(), sent.amount_msat, sent.refund), (PaymentKind::Refund, Some(500_000), made.refund));
 
     // The signers refuse the invoice for a refund above the allowance, and the payment names their rule.
-    let request = v1::CreateRefundRequest { amount_msat: 150_000_000, ..Default::default() };
+    let request =
+        v1::CreateRefundRequest { amount_msat: 150_000_000, idempotency_key: fresh_key(), ..Default::default() };
     let made = client.create_refund(request).await.unwrap().into_inner();
     let refund = Refund::from_str(&made.refund).unwrap();
     let node = alice.node().clone();

@@ -8,7 +8,7 @@ use bitcoin::{
     Amount,
     hashes::{Hash, sha256},
 };
-use holdfast_local::{Deployment, Probe};
+use holdfast_local::{Deployment, Probe, fresh_key};
 use holdfast_proto::{
     Message,
     error::Error,
@@ -51,7 +51,12 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
     // The command signs orders by itself.
     assert_eq!(scene.ok(&["pay", &invoice])["status"], "succeeded");
     let address = alice.new_address().await.unwrap().to_string();
-    let request = v1::SendCoinsRequest { address: address.clone(), amount_sat: Some(LARGE_SAT), ..Default::default() };
+    let request = v1::SendCoinsRequest {
+        address: address.clone(),
+        amount_sat: Some(LARGE_SAT),
+        idempotency_key: fresh_key(),
+        ..Default::default()
+    };
     refused(client.send_coins(request).await, "onchain-outputs");
     assert_eq!(scene.ok(&["wallet", "send", &address, &format!("{LARGE_SAT}sat")])["amount_sat"], LARGE_SAT);
 
@@ -74,6 +79,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
         max_fee_msat: Some(1_000_000),
         order: order.encode_to_vec(),
         preimage: hex::encode(preimage),
+        idempotency_key: fresh_key(),
         ..Default::default()
     };
     let paid = client.send_keysend(request).await.unwrap().into_inner();

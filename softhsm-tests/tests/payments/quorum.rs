@@ -72,7 +72,7 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
     };
     let day = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() / 86_400;
     let first_day = day();
-    withdraw("", 300_000, "is needed with send_when_approved").await;
+    withdraw("", 300_000, "idempotency_key: is missing").await;
     withdraw("a", 300_000, "WITHDRAWAL_STATE_WAITING").await;
 
     scene.take_over().await?;
@@ -132,12 +132,11 @@ async fn p4_a_large_withdrawal_needs_two_of_three_approvals_and_outlasts_a_takeo
 
     // A client without idempotency keys repeats its call.
     scene.confirm(&[txid]).await?;
-    let batch = json!({ "address": addresses[0], "amount_sat": 30_000,
-        "more_payouts": [{ "address": addresses[1], "amount_sat": 40_000 }] });
-    let (_, refused) = shop.call("POST /holdfast/v1/wallet/transactions", batch.clone()).await?;
+    let batch = json!({ "AddrToAmount": { &addresses[0]: 30_000, &addresses[1]: 40_000 } });
+    let (_, refused) = shop.call("POST /v1/transactions/many", batch.clone()).await?;
     assert!(refused.to_string().contains(text(&waiting(&scene, 70_000).await?["id"])), "{refused}");
     approve(&scene, 70_000).await?;
-    shop.ok("POST /holdfast/v1/wallet/transactions", batch).await?;
+    shop.ok("POST /v1/transactions/many", batch).await?;
 
     assert!(scene.fails(&["policy", "remove", "cem"]).contains("holdfast order approve"));
     approve(&scene, 0).await?;

@@ -99,6 +99,7 @@ impl Deployment {
             amount_msat: signed(amount_msat),
             preimage: hex::encode(preimage),
             order: self.operator().order(self.node_id().await?, &hash, Some(amount_msat))?,
+            idempotency_key: crate::fresh_key(),
             ..Default::default()
         };
         let payment = self.explain(client.send_keysend(request).await.map_err(Into::into))?.into_inner();

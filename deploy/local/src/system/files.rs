@@ -44,6 +44,11 @@ pub(crate) fn replace(old: &Path, new: &Path) -> Result<()> {
     Launch::new("cp", ["--archive".to_owned(), new.display().to_string(), old.display().to_string()]).run().map(drop)
 }
 
+/// An idempotency key that no other call has.
+pub fn fresh_key() -> String {
+    random_hex()
+}
+
 /// 128 random bits as hex digits.
 pub(crate) fn random_hex() -> String {
     let mut bytes = [0; 16];

@@ -1,8 +1,9 @@
 //! Holdfast's own API, `holdfast.node.v1`, for clients that have a token instead of a certificate.
 //!
-//! Most calls pass through unchanged, with an idempotency key if they lack one. Those that spend get their order.
+//! Most calls pass through unchanged, with an idempotency key if they lack one. Those that pay must bring their own
+//! key, and get their order.
 
-mod keyless;
+mod key;
 mod lookups;
 pub mod openapi;
 pub mod resolve;
@@ -12,6 +13,7 @@ use std::{convert::identity, sync::Arc};
 use futures::{FutureExt, future::join_all};
 use holdfast_client::{orders::terms, v1};
 use holdfast_proto::{
+    client_key::{Rail, keysend_hash},
     node::ROUTES,
     roles::{OperatorRole, required},
 };
@@ -20,7 +22,6 @@ use prost::Message;
 use prost_reflect::{DynamicMessage, MethodDescriptor, Value};
 use tonic::Status;
 
-use self::keyless::pay_hash;
 use crate::{
     confirmed::Confirmed,
     contract::CONTRACT,
@@ -160,29 +161,38 @@ async fn handover(call: Call, request: v1::HandoverRequest) -> Result<v1::Handov
 }
 
 async fn pay_invoice(call: Call, mut request: v1::PayInvoiceRequest) -> Result<v1::Payment, Status> {
-    let has_key = !request.idempotency_key.is_empty();
+    if request.idempotency_key.is_empty() {
+        return Err(call.without_key(key::invoice_hash(&request)).await);
+    }
+    let call = call.with_key(&request.idempotency_key, Rail::Lightning)?;
     let msat = call.authorise_invoice(&mut request, None).await?;
-    pay_hash(&call, Spend::PayInvoice(request), msat, has_key).await
+    call.submit_payment(Spend::PayInvoice(request), msat).await
 }
 
 async fn pay_offer(call: Call, mut request: v1::PayOfferRequest) -> Result<v1::Payment, Status> {
+    let call = call.with_key(&request.idempotency_key, Rail::Lightning)?;
     let msat = call.authorise_offer(&mut request).await?;
     call.submit_payment(Spend::PayOffer(request), msat).await
 }
 
 async fn send_keysend(call: Call, mut request: v1::SendKeysendRequest) -> Result<v1::Payment, Status> {
-    let has_key = !request.idempotency_key.is_empty();
+    if request.idempotency_key.is_empty() {
+        return Err(call.without_key(keysend_hash(&request)).await);
+    }
+    let call = call.with_key(&request.idempotency_key, Rail::Lightning)?;
     let msat = call.authorise_keysend(&mut request).await?;
-    pay_hash(&call, Spend::SendKeysend(request), msat, has_key).await
+    call.submit_payment(Spend::SendKeysend(request), msat).await
 }
 
 async fn create_refund(call: Call, mut request: v1::CreateRefundRequest) -> Result<v1::CreateRefundResponse, Status> {
+    let call = call.with_key(&request.idempotency_key, Rail::Lightning)?;
     let msat = call.authorise_refund(&mut request).await?;
     let payment = call.submit_payment(Spend::CreateRefund(request), msat).await?;
     Ok(v1::CreateRefundResponse { refund: payment.refund.clone(), payment: Some(payment) })
 }
 
 async fn send_coins(call: Call, request: v1::SendCoinsRequest) -> Result<v1::SendCoinsResponse, Status> {
+    let call = call.with_key(&request.idempotency_key, Rail::Onchain)?;
     call.send_coins(request, RateFrom::Client).await
 }
 

@@ -1,29 +1,26 @@
 //! The header `Idempotency-Key`, which gRPC calls metadata. If it were ignored, a client that repeats its call would pay
 //! twice.
 
+use holdfast_proto::{
+    client_key::{self, FIELD, HEADER},
+    node,
+};
 use hyper::{HeaderMap, body::Bytes};
 use prost::Message;
 use prost_reflect::{DynamicMessage, Value};
 use tonic::Status;
 
-use crate::{gateway::misuse, methods::Method};
-
-const FIELD: &str = "idempotency_key";
+use crate::methods::Method;
 
 /// Puts the header's key into a request that takes one. A lookup ignores the header, because its field names another call.
 pub fn from_header(method: &Method, headers: &HeaderMap, request: Bytes) -> Result<Bytes, Status> {
     let is_lookup = method.routes.iter().any(|route| route.starts_with("GET "));
     let field = method.descriptor.input().get_field_by_name(FIELD).filter(|_| !is_lookup);
-    let (Some(field), Some(key)) = (field, headers.get("idempotency-key")) else { return Ok(request) };
-    let key = String::from_utf8_lossy(key.as_bytes()).into_owned();
-    if key.trim().is_empty() {
-        return Err(misuse(FIELD, "is empty in the header: give a key, or omit the header"));
-    }
+    let (Some(field), Some(header)) = (field, headers.get(HEADER)) else { return Ok(request) };
     let mut message = DynamicMessage::decode(method.descriptor.input(), request)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
-    if message.get_field(&field).as_str().is_some_and(|given| !given.is_empty() && given != key) {
-        return Err(misuse(FIELD, "differs from the header: send only one"));
-    }
+    let given = message.get_field(&field).as_str().unwrap_or_default().to_owned();
+    let key = client_key::of_header(header.as_bytes(), &given).map_err(node::status)?;
     message.set_field(&field, Value::String(key));
     Ok(message.encode_to_vec().into())
 }

@@ -33,6 +33,8 @@ use crate::{
 const READINGS: usize = 8;
 /// The rule of the refusal that a withdrawal without an amount takes to the leader. Its client hears of the field instead.
 const NO_AMOUNT: &str = "no-amount";
+/// The same for a call whose idempotency key may begin nothing new.
+const FLAWED_KEY: &str = "flawed-key";
 /// Why a token with a limit cannot use `send_all`.
 pub const NAME_THE_AMOUNT: &str = "a token with a limit must name the amount";
 
@@ -69,6 +71,8 @@ impl Call {
         msat: u64,
         refusal: Option<v1::SubmitRefusal>,
     ) -> Result<v1::SubmitResponse, Status> {
+        let of_key = self.key_flaw.clone().map(|reason| v1::SubmitRefusal { rule: FLAWED_KEY.into(), reason });
+        let refusal = refusal.or(of_key);
         if let Some(refusal) = &refusal {
             // A hijacked replica would use the orders.
             match &mut call {
@@ -81,6 +85,7 @@ impl Call {
                     request.order = without_signatures(&request.order);
                     request.more_payouts.iter_mut().for_each(|payout| payout.order.clear());
                 }
+                Spend::CreateRefund(_) if refusal.rule == FLAWED_KEY => {}
                 // The outcome of its key would be a text that is worth more than the limit.
                 Spend::CreateRefund(_) => return Err(refused(refusal.clone())),
             }
@@ -209,6 +214,7 @@ fn key_of(spend: &Spend) -> &str {
 fn refused(refusal: v1::SubmitRefusal) -> Status {
     match refusal.rule.as_str() {
         NO_AMOUNT => misuse("amount_sat", refusal.reason),
+        FLAWED_KEY => misuse("idempotency_key", refusal.reason),
         _ => node::status(Error::refused(refusal.rule, refusal.reason)),
     }
 }

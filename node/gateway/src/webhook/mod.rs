@@ -170,6 +170,7 @@ impl Webhook {
             arrival: (Instant::now(), v1::Moment::default()),
             ticket: Arc::default(),
             is_subscription: true,
+            key_flaw: None,
         };
         loop {
             for entry in call.visible(events.next().await?).await? {

@@ -10,6 +10,7 @@ use std::ops::Range;
 
 use bitcoin::{Amount, OutPoint};
 use holdfast_proto::{
+    client_key::Rail,
     error::Error,
     node::{signed, v1},
     quorum::is_pending,
@@ -55,7 +56,10 @@ impl Onchain {
         }
         // Only now, because a request without a key may have had an equal order signed during the wait.
         let tied = match decide(Facts { order: self.load_order(asked).await?, ..Facts::default() }) {
-            State::New if waiting.is_none() => asked.must_say_how_much().map(|()| None)?,
+            State::New if waiting.is_none() => {
+                key.iter().try_for_each(|key| key.may_begin(Rail::Onchain))?;
+                asked.must_say_how_much().map(|()| None)?
+            }
             State::New => None,
             State::Lost { coin } => Some(coin),
             state => return self.answer(asked, state).await,

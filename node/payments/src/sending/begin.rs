@@ -8,6 +8,7 @@ use std::{
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
+    client_key::Rail,
     doubt::{MayBeDone, NO_KEY},
     error::Error,
     node::{
@@ -336,6 +337,7 @@ impl Sending {
     pub(super) fn admit(&self, _: &CommitLock<'_>, outgoing: &Outgoing) -> Result<(), Error> {
         self.calls.must_run()?;
         self.calls.must_sign()?;
+        outgoing.key.iter().try_for_each(|key| key.may_begin(Rail::Lightning))?;
         let Some(call) = &outgoing.submission else { return Ok(()) };
         self.accepted.gateways.admit(call, Some(outgoing.row.payment_id), &reservation(&call.key))
     }

@@ -12,14 +12,15 @@ use std::{
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
 use holdfast_model::Effect;
-use holdfast_proto::error::Error;
+use holdfast_proto::{
+    client_key::{ClientKey, Rail},
+    error::Error,
+};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
 
 use super::sweep::sweep_if_full;
-
-const MAX_BYTES: usize = 256;
 
 /// The earlier use of a request's key, if any.
 pub enum Asked {
@@ -46,11 +47,13 @@ impl Key {
         if key.is_empty() {
             return Ok(None);
         }
-        if key.len() > MAX_BYTES || key.contains('\0') {
-            let why = format!("must be at most {MAX_BYTES} bytes and not contain NUL");
-            return Err(Error::misuse("idempotency_key", why));
-        }
-        Ok(Some(Self { key: key.to_owned(), request: fingerprint(asked), former: vec![] }))
+        let key = ClientKey::parse(key)?.as_str().to_owned();
+        Ok(Some(Self { key, request: fingerprint(asked), former: vec![] }))
+    }
+
+    /// Fails for a key under which no money may begin to move. Call it only once you know that the request is no repeat.
+    pub fn may_begin(&self, rail: Rail) -> Result<(), Error> {
+        ClientKey::parse(&self.key)?.must_be_unambiguous(rail)
     }
 
     /// Also matches what an earlier release stored, which hashed `asked`. No other request may hash the same parts.

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, anyhow, bail};
 use bitcoin::hashes::{Hash, sha256};
 use futures::future::try_join_all;
-use holdfast_local::{Client, Counterparty, Outcome, web};
+use holdfast_local::{Client, Counterparty, Outcome, fresh_key, web};
 use holdfast_orders::{Bill, LIFETIME};
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use ldk_node::lightning_types::payment::PaymentHash;
@@ -182,6 +182,7 @@ impl<'a> Lane<'a> {
                     amount_msat: amount_msat.cast_signed(),
                     order: holdfast_orders::sign(&self.network.orders, &self.network.ours.serialize(), LIFETIME, what)?,
                     preimage: hex::encode(preimage),
+                    idempotency_key: fresh_key(),
                     ..Default::default()
                 };
                 let payment = client.send_keysend(request).await?.into_inner();

@@ -8,7 +8,7 @@ use std::{
 use anyhow::{Context, Result};
 use bitcoin::Address;
 use futures::future::try_join_all;
-use holdfast_local::{Client, Probe};
+use holdfast_local::{Client, Probe, fresh_key};
 use holdfast_orders::LIFETIME;
 use holdfast_proto::{
     identity::Role,
@@ -119,7 +119,15 @@ async fn withdraw(network: &Network<'_>, mut client: Client) -> Result<()> {
     let operator = &network.orders;
     let order = holdfast_orders::sign(operator, &network.ours.serialize(), LIFETIME, payout)?;
     let amount_sat = Some(signed(WITHDRAWAL_SAT));
-    client.send_coins(v1::SendCoinsRequest { address, amount_sat, order, ..Default::default() }).await?;
+    client
+        .send_coins(v1::SendCoinsRequest {
+            address,
+            amount_sat,
+            order,
+            idempotency_key: fresh_key(),
+            ..Default::default()
+        })
+        .await?;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use futures::future::join_all;
-use holdfast_local::used::Used;
+use holdfast_local::{fresh_key, used::Used};
 use holdfast_proto::node::v1::{self, node_client::NodeClient};
 use http_body_util::{BodyExt, Full};
 use hyper::{Request, body::Bytes};
@@ -101,8 +101,12 @@ struct Client {
 impl Client {
     async fn pay(&self, network: &Network<'_>) -> Result<Duration> {
         let (node_id, began) = (network.payer().node_id().to_string(), Instant::now());
-        let mut request =
-            tonic::Request::new(v1::SendKeysendRequest { node_id, amount_msat: 2_000_000, ..Default::default() });
+        let mut request = tonic::Request::new(v1::SendKeysendRequest {
+            node_id,
+            amount_msat: 2_000_000,
+            idempotency_key: fresh_key(),
+            ..Default::default()
+        });
         request.metadata_mut().insert("macaroon", self.token.parse()?);
         let payment = NodeClient::new(self.channel.clone()).send_keysend(request).await?.into_inner();
         ensure!(payment.status() == v1::PaymentStatus::Succeeded, "our payment did not succeed: {payment:?}");
