@@ -11,11 +11,13 @@ use lightning::{
 };
 
 use super::{
-    cases::{Attack, Case, Disorder, Interruption, LEAST_INVENTED},
+    cases::{Attack, Case, Disorder, LEAST_INVENTED},
     layout::{ChannelNames, Edit, Names},
     messages::{HOP_PAYLOAD, KEYSEND, MESSAGES, Message, REVOKE_AND_ACK, UPDATE_ADD_HTLC, UPDATE_FAIL_HTLC},
+    money::Books,
     onions,
     peer::Role,
+    points::PointLies,
     run::Run,
     scenarios::Scenario,
     states::{self, Progress, State},
@@ -38,6 +40,11 @@ pub struct Hostility {
     /// Whether the peer's LDK is told that we have no limits, so that it oversteps them with valid signatures.
     pub ignores_limits: bool,
     pub has_attacked: bool,
+    pub points: PointLies,
+    /// Whether the parts of the peer's payments take all its channels.
+    pub spreads_parts: bool,
+    /// What the peer has paid and signed, if the run judges money.
+    pub books: Option<Books>,
     /// How many messages the peer's LDK has sent in this case.
     sent: u64,
     /// All that it has sent in this run.
@@ -95,7 +102,8 @@ impl Run<'_> {
                 self.hostility.named.copy_from_slice(channel);
             }
             self.hostility.said.push(honest.clone());
-            let mut all = vec![self.tamper(honest)];
+            let tampered = self.tamper(honest);
+            let mut all = self.hostility.points.rewrite(tampered);
             all.extend(self.hostility.delayed.take());
             match self.hostility.attack() {
                 _ if number >= MOST_SENT => all.clear(),
@@ -119,15 +127,7 @@ impl Run<'_> {
         {
             self.invent_several(first);
         }
-        let Some(case) = &mut self.hostility.case else { return };
-        match case.interruption.take() {
-            Some((Interruption::Crash, 0)) => self.crash(),
-            Some((Interruption::Reconnect, 0)) => {
-                self.disconnect(Role::Hostile);
-                self.connect(Role::Hostile);
-            }
-            later => case.interruption = later.map(|(interruption, steps)| (interruption, steps - 1)),
-        }
+        self.interrupt();
     }
 
     /// Applies the case's attack to a message of the peer's LDK.

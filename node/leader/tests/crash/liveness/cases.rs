@@ -6,6 +6,7 @@ use bitcoin::secp256k1::PublicKey;
 use holdfast_hub::Incoming;
 
 use super::{
+    interruptions::{self, Interruption},
     layout::{ChannelNames, Edit, Names},
     messages::{HOP_PAYLOAD, INIT, INVOICE_REQUEST, MESSAGES},
     onions::{FailureData, failure_codes},
@@ -19,10 +20,10 @@ use crate::rng::Rng;
 pub struct Case {
     pub scenario: Scenario,
     pub attack: Option<Attack>,
-    /// A boundary value that the peer's LDK itself uses, and so signs.
-    pub choice: Option<(Choice, u64)>,
-    /// It comes after so many steps.
-    pub interruption: Option<(Interruption, u64)>,
+    /// Boundary values that the peer's LDK itself uses, and so signs.
+    pub choices: Vec<(Choice, u64)>,
+    /// Each comes after so many steps.
+    pub interruptions: Vec<(Interruption, u64)>,
 }
 
 #[derive(Clone, Debug)]
@@ -52,12 +53,6 @@ pub enum Disorder {
     Invent,
 }
 
-#[derive(Clone, Copy, Debug)]
-pub enum Interruption {
-    Reconnect,
-    Crash,
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Choice {
     CapacitySat,
@@ -68,6 +63,10 @@ pub enum Choice {
     ReserveMillionths,
     MaxHtlcs,
     Depth,
+    /// With 0, the channel has no anchors.
+    Anchors,
+    /// How many blocks follow the funding at once.
+    Confirmations,
     /// An index into [`FUNDINGS`](super::peer::FUNDINGS).
     Funding,
     AmountMsat,
@@ -133,11 +132,10 @@ pub fn of_seed(seed: u64, rng: &mut Rng) -> Vec<Case> {
         if rng.one_in(4) {
             let is_relevant = |other: &&Case| [case.scenario, PeerOpens].contains(&other.scenario);
             let relevant: Vec<_> = CHOSEN.iter().filter(is_relevant).collect();
-            case.choice = case.choice.or(rng.pick(&relevant).unwrap().choice);
+            case.choices.extend(&rng.pick(&relevant).unwrap().choices);
         }
         if rng.one_in(4) {
-            let interruption = if rng.one_in(2) { Interruption::Crash } else { Interruption::Reconnect };
-            case.interruption = Some((interruption, rng.below(50)));
+            case.interruptions = interruptions::draw(rng, &interruptions::ALL);
         }
     }
     cases
@@ -145,7 +143,7 @@ pub fn of_seed(seed: u64, rng: &mut Rng) -> Vec<Case> {
 
 impl Case {
     pub fn honest(scenario: Scenario) -> Self {
-        Self { scenario, attack: None, choice: None, interruption: None }
+        Self { scenario, attack: None, choices: vec![], interruptions: vec![] }
     }
 
     pub fn attacked(scenario: Scenario, attack: Attack) -> Self {
@@ -153,7 +151,7 @@ impl Case {
     }
 
     pub fn choice_of(&self, choice: Choice) -> Option<u64> {
-        self.choice.filter(|(made, _)| *made == choice).map(|(_, value)| value)
+        self.choices.iter().find(|(made, _)| *made == choice).map(|(_, value)| *value)
     }
 
     pub fn chosen(&self, choice: Choice, usual: u64) -> u64 {
@@ -192,7 +190,7 @@ static CHOSEN: LazyLock<Vec<Case>> = LazyLock::new(|| {
     let mut ranked = Vec::new();
     for (choice, scenarios, values) in CHOICES {
         for (later, scenario) in scenarios.iter().enumerate() {
-            let case = |value: &u64| Case { choice: Some((*choice, *value)), ..Case::honest(*scenario) };
+            let case = |value: &u64| Case { choices: vec![(*choice, *value)], ..Case::honest(*scenario) };
             ranked.extend((later..).zip(values.iter().map(case)));
         }
     }

@@ -49,6 +49,7 @@ impl Run<'_> {
     /// Sees the events of all three nodes.
     pub fn judge(&mut self, event: &Event) {
         self.log.note(|| format!("event {:.600}", format!("{event:?}")));
+        self.book(event);
         match event {
             Event::PaymentSent { payment_hash, .. } => match self.awaited.remove(payment_hash) {
                 Some(_) => self.tally.customer_payments += 1,

@@ -97,7 +97,15 @@ impl Run<'_> {
             let second = self.channel_with(role)?;
             hops.push(hop(second.counterparty.node_id, second.outbound_scid_alias?, part_msat, final_delta));
         }
-        Some(Route { paths: vec![Path { hops, blinded_tail: None }; parts as usize], route_params: None })
+        let mut paths = vec![Path { hops, blinded_tail: None }; parts as usize];
+        if payer == Party::Peer(Role::Hostile) && self.hostility.spreads_parts {
+            let mut channels = self.hostile.ldk(|node| node.channels())?;
+            channels.retain(|channel| channel.is_usable && channel.channel_id != first.channel_id);
+            for (path, channel) in paths.iter_mut().skip(1).step_by(2).zip(channels.iter().cycle()) {
+                path.hops[0].short_channel_id = channel.get_outbound_payment_scid()?;
+            }
+        }
+        Some(Route { paths, route_params: None })
     }
 
     /// Our node's view of the peer's current channel.

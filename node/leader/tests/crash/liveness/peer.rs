@@ -41,6 +41,7 @@ pub struct Peer {
     pub role: Role,
     pub node: Node,
     pub fees: Arc<Estimate>,
+    pub log: Arc<Log>,
     chain: Arc<Mutex<Chain>>,
     pub socket: Option<Socket>,
     /// Whether its LDK and ours know of a connection. The socket may outlast that.
@@ -50,9 +51,11 @@ pub struct Peer {
     pub answer: Answer,
     pub held: Vec<PaymentPreimage>,
     pub funding: Funding,
-    /// The funding outputs of the customer's channel, and of this peer's last one.
-    pub foreign_output: Option<OutPoint>,
-    last_output: Option<OutPoint>,
+    /// The output that it names, unless its funding is real or too small.
+    pub false_output: Option<OutPoint>,
+    /// The funding outputs of its last channel, and of the last one whose commitment it has published.
+    pub last_output: Option<OutPoint>,
+    pub closed_output: Option<OutPoint>,
     pub has_panicked: bool,
 }
 
@@ -65,17 +68,27 @@ pub enum Answer {
 }
 
 /// The output that a peer names and signs for when it opens a channel.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Funding {
     Real,
     OfCustomer,
     OfLastChannel,
     Missing,
     TooSmall,
+    /// A confirmed output that the peer can spend in any way.
+    OwnUtxo,
+    OfClosedChannel,
 }
 
-pub const FUNDINGS: [Funding; 5] =
-    [Funding::Real, Funding::OfCustomer, Funding::OfLastChannel, Funding::Missing, Funding::TooSmall];
+pub const FUNDINGS: [Funding; 7] = [
+    Funding::Real,
+    Funding::OfCustomer,
+    Funding::OfLastChannel,
+    Funding::Missing,
+    Funding::TooSmall,
+    Funding::OwnUtxo,
+    Funding::OfClosedChannel,
+];
 
 pub const USUAL_RATE: u32 = 1000;
 
@@ -113,12 +126,13 @@ impl Peer {
     pub fn new(role: Role, seed: [u8; 32], chain: &Arc<Mutex<Chain>>, log: &Log) -> Self {
         let fees = Arc::new(Estimate(USUAL_RATE.into()));
         let log = Arc::new(Log { name: if role == Role::Hostile { "hostile" } else { "customer" }, ..log.clone() });
-        let parts = Parts { fees: fees.clone(), log, config: config() };
+        let parts = Parts { fees: fees.clone(), log: log.clone(), config: config() };
         let tip = chain.lock().unwrap().tip();
         Self {
             role,
             node: Node::new(parts, KeysManager::new(&seed, 1, 0, true), Arc::new(Direct(chain.clone())), tip),
             fees,
+            log,
             chain: chain.clone(),
             socket: None,
             is_connected: false,
@@ -127,8 +141,9 @@ impl Peer {
             answer: Answer::Claim,
             held: Vec::new(),
             funding: Funding::Real,
-            foreign_output: None,
+            false_output: None,
             last_output: None,
+            closed_output: None,
             has_panicked: false,
         }
     }
@@ -221,14 +236,12 @@ impl Peer {
                 self.ldk(|node| node.manager.funding_transaction_generated(id, ours, tx));
                 return;
             }
-            Funding::OfCustomer => self.foreign_output,
-            Funding::OfLastChannel => self.last_output,
-            Funding::Missing => None,
             Funding::TooSmall => {
                 let tx = paying(sat - 1);
                 self.chain.lock().unwrap().submit(&tx);
                 Some(OutPoint { txid: tx.compute_txid(), index: 0 })
             }
+            _ => self.false_output,
         };
         let named = named.unwrap_or(OutPoint { txid: Txid::all_zeros(), index: u16::MAX });
         self.ldk(|node| node.manager.unsafe_manual_funding_transaction_generated(id, ours, named));

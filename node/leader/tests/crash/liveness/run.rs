@@ -2,17 +2,19 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fmt::Debug,
+    mem,
     pin::pin,
     sync::{Arc, Mutex},
     time::Duration,
 };
 
-use bitcoin::{Amount, Network, secp256k1::SecretKey};
+use bitcoin::{Amount, Block, Network, secp256k1::SecretKey};
 use holdfast_chain::FeeEstimates;
 use holdfast_hub::{Incoming, Outgoing};
 use holdfast_wire::{bolt8::MAX_MESSAGE, message::decode};
 use lightning::{
-    chain::Listen,
+    chain::{BestBlock, Listen},
     events::Event,
     ln::msgs::{Init, OnionMessage},
     sign::KeysManager,
@@ -59,14 +61,18 @@ pub struct Run<'a> {
     pub chain: Arc<Mutex<Chain>>,
     pub log: Log,
     pub tally: &'a mut Tally,
-    signer: Signer,
+    /// What the peer has done so far, for the report of a failure.
+    moves: &'a mut Vec<String>,
+    pub signer: Signer,
+    /// A pause of the signer lasts until nothing moves.
+    pub is_paused: bool,
     pub store: Memory,
     crashes: u64,
 }
 
 impl<'a> Run<'a> {
     /// Our node has coins, and a channel with the customer.
-    pub fn new(seed: u64, log: Log, tally: &'a mut Tally) -> Self {
+    pub fn new(seed: u64, log: Log, tally: &'a mut Tally, moves: &'a mut Vec<String>) -> Self {
         let mut rng = Rng::new(seed);
         let chain = Arc::new(Mutex::new(Chain::new()));
         (0..10).for_each(|_| chain.lock().unwrap().mine());
@@ -92,6 +98,8 @@ impl<'a> Run<'a> {
             awaited: BTreeMap::new(),
             onion_replies: Vec::new(),
             crashes: 0,
+            is_paused: false,
+            moves,
             rng,
             ours,
             our_key,
@@ -125,12 +133,7 @@ impl<'a> Run<'a> {
         self.settle();
         self.broadcast();
         self.ours.life().pass(Duration::from_secs(3));
-        if self.ours.keys.remote.take_deferred() {
-            self.ours.queue.with_state(|_| {
-                self.ours.manager.signer_unblocked(None);
-                self.ours.monitors.signer_unblocked(None);
-            });
-        }
+        self.ours.ask_signer_again();
         self.settle();
     }
 
@@ -146,7 +149,12 @@ impl<'a> Run<'a> {
             is_busy |= self.work();
             // LDK needs a second pass for the events that follow from an acknowledgement.
             if !is_busy && !was_busy {
-                return;
+                if !mem::take(&mut self.is_paused) {
+                    return;
+                }
+                self.signer.set_paused(false);
+                self.ours.ask_signer_again();
+                is_busy = true;
             }
             was_busy = is_busy;
         }
@@ -154,21 +162,56 @@ impl<'a> Run<'a> {
     }
 
     pub fn mine(&mut self, blocks: u32) {
+        let fork = self.change_chain(|chain| (0..blocks).for_each(|_| chain.mine()));
+        self.show_blocks(fork);
+        self.settle();
+    }
+
+    /// Mines, and lets our node bid for its claims again.
+    pub fn mine_and_claim(&mut self, blocks: u32) {
+        self.mine(blocks);
+        self.ours.node.repeat_claims(&self.ours.chain.events);
+        self.commit_all();
+    }
+
+    /// Changes the chain, and tells only the peers. Returns the last block that has stayed.
+    pub fn change_chain(&mut self, change: impl FnOnce(&mut Chain)) -> BestBlock {
         self.broadcast();
-        let mined: Vec<_> = (0..blocks)
-            .map(|_| {
-                let mut chain = self.chain.lock().unwrap();
-                chain.mine();
-                (chain.block(chain.height()).clone(), chain.height())
-            })
-            .collect();
-        self.ours.keys.see(&self.chain);
-        for (block, height) in mined {
-            self.ours.chain.block_connected(&block, height);
+        let (tip, fork) = {
+            let mut chain = self.chain.lock().unwrap();
+            let tip = chain.tip();
+            change(&mut chain);
+            (tip, chain.fork_point(tip))
+        };
+        for role in ROLES.into_iter().filter(|_| fork != tip) {
+            self.peer(role).ldk(|node| node.disconnect(fork));
+        }
+        for (block, height) in self.blocks_after(fork) {
             ROLES.into_iter().for_each(|role| _ = self.peer(role).ldk(|node| node.connect(&block, height)));
         }
+        fork
+    }
+
+    /// Brings our node from `fork` to the tip, and lets nothing else run.
+    pub fn show_blocks(&mut self, fork: BestBlock) {
+        self.ours.keys.see(&self.chain);
+        if self.ours.manager.current_best_block() != fork {
+            self.ours.chain.blocks_disconnected(fork);
+        }
+        for (block, height) in self.blocks_after(fork) {
+            self.ours.chain.block_connected(&block, height);
+        }
         self.ours.chain.reached_tip();
-        self.settle();
+    }
+
+    fn blocks_after(&self, fork: BestBlock) -> Vec<(Block, u32)> {
+        let chain = self.chain.lock().unwrap();
+        (fork.height + 1..=chain.height()).map(|height| (chain.block(height).clone(), height)).collect()
+    }
+
+    pub fn note_move(&mut self, what: impl Debug) {
+        self.log.note(|| format!("--- {what:?}"));
+        self.moves.push(format!("{what:?}"));
     }
 
     /// Kills our leader. The next one must load what was committed.
@@ -259,8 +302,11 @@ impl<'a> Run<'a> {
                 Message::Disconnect => self.disconnect(role),
                 Message::Sent(_) if role == Role::Customer => self.serve(role, Some(message)),
                 Message::Sent(message) => {
-                    let message = self.mislead(message);
-                    self.serve(role, Some(Message::Sent(message)));
+                    if !self.hostility.points.intercept(&message, &mut self.hostile.to_ours) {
+                        let message = self.mislead(message);
+                        self.serve(role, Some(Message::Sent(message.clone())));
+                        self.keep_commitment(&message);
+                    }
                 }
             }
         }

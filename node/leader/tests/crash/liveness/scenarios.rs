@@ -1,20 +1,22 @@
 //! The exchanges that an honest peer would have with our node. An attack happens during one of them.
 
-use bitcoin::ScriptBuf;
+use bitcoin::{Amount, ScriptBuf};
 use holdfast_chain::FeeReports;
 use holdfast_lightning::channels::fundings::{NewChannel, Source};
 use holdfast_proto::signer::v1::{Push, order::What};
 use lightning::{
+    chain::transaction::OutPoint,
     ln::{channel_state::ChannelDetails, channelmanager::RecipientOnionFields, script::ShutdownScript},
     types::payment::{PaymentHash, PaymentPreimage},
 };
 
 use self::Scenario::*;
 use super::{
-    cases::{Attack, Case, Choice, Interruption},
+    cases::{Attack, Case, Choice},
     fields::witness_program,
+    interruptions::Interruption,
     payments::{Party, Terms},
-    peer::{self, Answer, FUNDINGS, Peer, Role, USUAL_RATE},
+    peer::{self, Answer, FUNDINGS, Funding, Peer, Role, USUAL_RATE},
     run::Run,
     states::Progress,
 };
@@ -74,14 +76,22 @@ impl Scenario {
 }
 
 impl Run<'_> {
-    /// Plays a case, while the customer pays and is paid.
+    /// Plays a case on a sound channel.
     pub fn play(&mut self, case: &Case) {
-        self.log.note(|| format!("--- {case:?}"));
-        self.tally.cases += 1;
         self.prepare(case);
+        self.beside_customer(case, Self::perform);
+        if has_own_channel(case) {
+            self.abandon_channels();
+        }
+    }
+
+    /// Lets the peer `act` with the case's attack and interruptions, while the customer pays and is paid.
+    pub fn beside_customer(&mut self, case: &Case, act: impl FnOnce(&mut Self, &Case)) {
+        self.note_move(case);
+        self.tally.cases += 1;
         self.hostility.begin(case.clone());
         self.begin_customers_payments();
-        self.perform(case);
+        act(self, case);
         self.quiesce();
         // If the attack has cost the connection, the peer comes back and tries again.
         if !self.hostile.is_connected {
@@ -99,24 +109,18 @@ impl Run<'_> {
             self.connect(Role::Hostile);
             self.quiesce();
         }
-        if has_own_channel(case) {
-            self.abandon_channels();
-        }
     }
 
     /// Lets the timers run and the next leader load whatever the peer has left behind. With enough `blocks`, its HTLCs expire.
     pub fn finish(&mut self, blocks: u32) {
+        self.note_move("the end");
         for _ in 0..4 {
             self.ours.manager.timer_tick_occurred();
             self.settle();
         }
         self.crash();
         self.quiesce();
-        for _ in 0..blocks / 3 {
-            self.mine(3);
-            self.ours.node.repeat_claims(&self.ours.chain.events);
-            self.commit_all();
-        }
+        (0..blocks / 3).for_each(|_| self.mine_and_claim(3));
         self.begin_customers_payments();
         self.finish_customers_payments();
     }
@@ -125,8 +129,7 @@ impl Run<'_> {
     fn prepare(&mut self, case: &Case) {
         if self.hostile.has_panicked {
             self.tally.peer_panics += 1;
-            self.disconnect(Role::Hostile);
-            self.hostile = Peer::new(Role::Hostile, self.rng.bytes(), &self.chain, &self.log);
+            self.replace_hostile_peer();
         }
         self.connect(Role::Hostile);
         self.settle();
@@ -153,6 +156,14 @@ impl Run<'_> {
         }
     }
 
+    /// A new node takes the peer's place. It knows only the fundings of the old one.
+    pub fn replace_hostile_peer(&mut self) {
+        self.disconnect(Role::Hostile);
+        let new = Peer::new(Role::Hostile, self.rng.bytes(), &self.chain, &self.log);
+        let old = std::mem::replace(&mut self.hostile, new);
+        (self.hostile.last_output, self.hostile.closed_output) = (old.last_output, old.closed_output);
+    }
+
     /// The peer closes its channels by force, or just stops using them.
     fn abandon_channels(&mut self) {
         let ours = self.ours.id;
@@ -167,7 +178,7 @@ impl Run<'_> {
         self.settle();
     }
 
-    fn perform(&mut self, case: &Case) {
+    pub fn perform(&mut self, case: &Case) {
         let terms = Terms {
             part_msat: case.chosen(Choice::AmountMsat, Terms::default().part_msat),
             parts: case.chosen(Choice::Parts, if case.scenario == PeerPays { 2 } else { 1 }),
@@ -239,7 +250,7 @@ impl Run<'_> {
             Reconnect | Crash => {
                 let interruption = if case.scenario == Crash { Interruption::Crash } else { Interruption::Reconnect };
                 let steps = self.rng.below(20);
-                self.hostility.case.iter_mut().for_each(|case| case.interruption = Some((interruption, steps)));
+                self.hostility.case.iter_mut().for_each(|case| case.interruptions.push((interruption, steps)));
                 self.pay_both_ways(terms);
             }
         }
@@ -252,8 +263,8 @@ impl Run<'_> {
         let handshake = &mut config.channel_handshake_config;
         handshake.announce_for_forwarding = is_announced;
         handshake.negotiate_scid_privacy = self.rng.one_in(2);
-        handshake.negotiate_anchors_zero_fee_htlc_tx = self.rng.one_in(2);
-        handshake.commit_upfront_shutdown_pubkey = case.choice.is_none() && self.rng.one_in(4);
+        handshake.negotiate_anchors_zero_fee_htlc_tx = case.chosen(Choice::Anchors, self.rng.one_in(2).into()) > 0;
+        handshake.commit_upfront_shutdown_pubkey = case.choices.is_empty() && self.rng.one_in(4);
         handshake.our_to_self_delay = case.chosen(Choice::ToSelfDelay, 144) as u16;
         handshake.our_htlc_minimum_msat = case.chosen(Choice::HtlcMinimumMsat, 1);
         handshake.their_channel_reserve_proportional_millionths = case.chosen(Choice::ReserveMillionths, 10_000) as u32;
@@ -262,7 +273,7 @@ impl Run<'_> {
         self.hostility.ignores_limits = self.rng.one_in(2);
         self.hostile.fees.set(case.chosen(Choice::OpeningRate, USUAL_RATE.into()) as u32);
         self.hostile.funding = FUNDINGS[case.chosen(Choice::Funding, 0) as usize];
-        self.hostile.foreign_output = self.customers_channel().funding_txo;
+        self.hostile.false_output = self.false_output();
         self.hostile.ldk(|node| node.manager.set_current_config(config));
         let capacity_sat = if by_ours { CAPACITY_SAT } else { case.chosen(Choice::CapacitySat, CAPACITY_SAT) };
         let push_msat = case.chosen(Choice::PushMsat, capacity_sat.min(CAPACITY_SAT) * 400);
@@ -280,7 +291,23 @@ impl Run<'_> {
         }
         self.settle();
         if self.hostile_channel().is_some() {
-            self.mine(6);
+            self.mine(case.chosen(Choice::Confirmations, 6) as u32);
+        }
+    }
+
+    /// The output that the peer names instead of a true funding.
+    fn false_output(&mut self) -> Option<OutPoint> {
+        match self.hostile.funding {
+            Funding::Real | Funding::Missing | Funding::TooSmall => None,
+            Funding::OfCustomer => self.customers_channel().funding_txo,
+            Funding::OfLastChannel => self.hostile.last_output,
+            Funding::OfClosedChannel => self.hostile.closed_output,
+            Funding::OwnUtxo => {
+                let tx = self.chain.lock().unwrap().fund(ScriptBuf::new(), Amount::from_sat(100_000));
+                assert!(self.chain.lock().unwrap().submit(&tx));
+                self.mine(1);
+                Some(OutPoint { txid: tx.compute_txid(), index: 0 })
+            }
         }
     }
 
@@ -294,7 +321,7 @@ impl Run<'_> {
         self.pay_with_peer(Party::Ours, HOSTILE, terms);
     }
 
-    fn change_fee_by_peer(&mut self, case: &Case) {
+    pub fn change_fee_by_peer(&mut self, case: &Case) {
         self.hostile.fees.set(case.chosen(Choice::FeeRate, self.higher_rate().into()) as u32);
         self.hostile.ldk(|node| node.tick());
     }
@@ -338,5 +365,5 @@ impl Run<'_> {
 
 /// Whether the case needs a new channel, and may leave it with odd parameters.
 fn has_own_channel(case: &Case) -> bool {
-    matches!(case.scenario, PeerOpens | WeOpen) || case.choice.is_some_and(|(choice, _)| choice.is_about_opening())
+    matches!(case.scenario, PeerOpens | WeOpen) || case.choices.iter().any(|(choice, _)| choice.is_about_opening())
 }

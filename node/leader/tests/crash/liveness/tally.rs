@@ -20,6 +20,8 @@ pub struct Tally {
     pub customer_payments: u64,
     pub crashes: u64,
     pub peer_panics: u64,
+    /// The published commitments after which our node's money was counted.
+    pub recoveries: u64,
     /// Each type of message that came out of turn, with our node's state then.
     pub invented: BTreeSet<(State, &'static str)>,
     /// The scenarios in which a payment to or from the hostile peer has succeeded.
@@ -36,6 +38,7 @@ impl Tally {
         self.customer_payments += other.customer_payments;
         self.crashes += other.crashes;
         self.peer_panics += other.peer_panics;
+        self.recoveries += other.recoveries;
         self.invented.extend(other.invented);
         self.paid_in.extend(other.paid_in);
     }
@@ -60,9 +63,10 @@ impl fmt::Display for Tally {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { seeds, cases, missed, hostile_messages, attacks, customer_payments, crashes, peer_panics, .. } =
             self;
-        writeln!(f, "{seeds} seeds with {cases} cases, of which {missed} never came to their attack")?;
+        writeln!(f, "{seeds} runs with {cases} cases, of which {missed} never came to their attack")?;
         writeln!(f, "{hostile_messages} hostile messages, {attacks} of them changed or out of turn")?;
         writeln!(f, "{} of {} pairs of state and message", self.invented.len(), STATES.len() * MESSAGES.len())?;
+        writeln!(f, "{} published commitments whose money was counted", self.recoveries)?;
         write!(f, "{customer_payments} customer payments, {crashes} takeovers, {peer_panics} panics of the peer itself")
     }
 }
