@@ -14,7 +14,7 @@ mod own_thread;
 mod passes;
 mod restore;
 pub mod signer_first;
-mod stranded;
+mod stuck;
 mod submissions;
 
 use std::{
@@ -81,7 +81,7 @@ pub struct LightningNode {
     pub(crate) intake: Arc<Intake>,
     pub(crate) features: NodeFeatures,
     pub(crate) handled: Arc<handled::HandledBlocks>,
-    pub(crate) stranded: stranded::StrandedPayments,
+    pub(crate) stuck: stuck::StuckPayments,
 }
 
 /// The key of the signers' newest mark.
@@ -125,8 +125,8 @@ impl LightningNode {
     }
 
     /// The payments that stay pending until the next takeover. Only repeated calls find them. Blocks.
-    pub fn stranded_payments(&self) -> Vec<PaymentHash> {
-        self.stranded.find(&self.manager, &self.monitors)
+    pub fn stuck_payments(&self) -> Vec<PaymentHash> {
+        self.stuck.find(&self.manager, &self.monitors)
     }
 
     /// Returns the channels in which the burn limit strands a part of the peer's balance. Blocks.

@@ -328,7 +328,7 @@ fn node(
         intake: intake.clone(),
         features: features.clone(),
         handled: Arc::default(),
-        stranded: Default::default(),
+        stuck: Default::default(),
     })
 }
 

@@ -40,6 +40,10 @@ pub(super) struct Facts {
     pub drained: Vec<String>,
     pub slots: Vec<SlotUsage>,
     pub stranded_balances: Vec<StrandedBalance>,
+    /// The hashes of the payments that only a takeover can fail.
+    pub stuck_payments: Vec<String>,
+    /// The channels whose monitors the leader could not read, and has archived.
+    pub unreadable_monitors: Vec<String>,
     pub gossip_age: Option<Duration>,
     /// How many more addresses the node gives out if nobody pays to a recent one.
     pub addresses_left: Option<u32>,
@@ -125,6 +129,17 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
         ));
     }
     all.extend(facts.stranded_balances.iter().map(burn::judge));
+    if !facts.stuck_payments.is_empty() {
+        let hashes = facts.stuck_payments.join(", ");
+        all.push(STUCK_PAYMENTS.found("payments", format!("pending without an HTLC since a channel closed: {hashes}")));
+    }
+    if !facts.unreadable_monitors.is_empty() {
+        let channels = facts.unreadable_monitors.join(", ");
+        all.push(
+            UNREADABLE
+                .found("channels", format!("the leader has archived the unreadable channel monitors of {channels}")),
+        );
+    }
     if !facts.without_policy.is_empty() {
         all.push(
             ONE_WAY.found("channels", format!("the peer has sent no policy for {}", facts.without_policy.join(", "))),
@@ -268,6 +283,18 @@ const FULL: Check = Check {
     risk: "when all are in use, payments through this channel fail",
     remedy: "settle hold invoices sooner, open another channel, or turn forwarding off: docs/how-to/channels.md#htlc-slots",
 };
+const STUCK_PAYMENTS: Check = Check {
+    name: "payments-stuck",
+    severity: Risk,
+    risk: "they stay pending for as long as this replica leads, so you cannot refund them",
+    remedy: "run `holdfast leader handover`. The next leader fails them",
+};
+const UNREADABLE: Check = Check {
+    name: "channel-monitor-unreadable",
+    severity: Note,
+    risk: "none for these channels, which never held your money. But the same damage could stop the node in another",
+    remedy: "check the disks of Postgres, and report the leader's log: docs/how-to/recover.md#a-stored-record-is-damaged",
+};
 const ONE_WAY: Check = Check {
     name: "channels-one-way",
     severity: Note,
@@ -368,6 +395,8 @@ mod tests {
             (|it| it.slots = inbound(47), ""),
             (|it| it.slots = inbound(48), "channel-slots"),
             (|it| it.stranded_balances = vec![limited()], "channel-burn-limit"),
+            (|it| it.stuck_payments = vec!["ab".into()], "payments-stuck"),
+            (|it| it.unreadable_monitors = vec!["ab".into()], "channel-monitor-unreadable"),
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
             (|it| it.failing = vec!["ab".into()], "channels-failing"),
@@ -411,6 +440,8 @@ mod tests {
                 drained: vec![],
                 slots: vec![],
                 stranded_balances: vec![],
+                stuck_payments: vec![],
+                unreadable_monitors: vec![],
                 gossip_age: Some(SILENT),
                 addresses_left: Some(5_001),
                 quarantine: Default::default(),

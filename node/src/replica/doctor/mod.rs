@@ -354,6 +354,7 @@ impl Replica {
         let waiting_withdrawals = node.onchain.waiting_count();
         let stranded_withdrawals = node.onchain.stranded_withdrawals();
         let quarantine = node.quarantine.describe();
+        let unreadable_monitors = node.unreadable_monitors.iter().map(ToString::to_string).collect();
         let has_gossip = self.config.network != bitcoin::Network::Regtest;
         let money = move || {
             let lost = node.channels.lost_count() + node.recoveries.open_count();
@@ -367,6 +368,7 @@ impl Replica {
                 node.channels.holding_rate(),
                 node.channels.with_drained_funder(),
                 (node.slot_usage(), node.stranded_balances()),
+                Vec::from_iter(node.stuck_payments().iter().map(ToString::to_string)),
                 has_gossip.then(|| node.gossip_age()).flatten(),
                 Some(node.onchain.addresses_left()),
             )
@@ -384,6 +386,7 @@ impl Replica {
             holding_rate,
             drained,
             (slots, stranded_balances),
+            stuck_payments,
             gossip_age,
             addresses_left,
         ) = money.ok().and_then(Result::ok).unwrap_or_default();
@@ -405,6 +408,8 @@ impl Replica {
             drained,
             slots,
             stranded_balances,
+            stuck_payments,
+            unreadable_monitors,
             gossip_age,
             addresses_left,
             quarantine,

@@ -219,9 +219,9 @@ impl Run<'_> {
                 RecentPaymentDetails::Abandoned { payment_hash, .. } => Some(payment_hash),
                 _ => None,
             };
-            let stranded = run.ours.node.stranded_payments();
+            let stuck = run.ours.node.stuck_payments();
             let pending = run.ours.manager.list_recent_payments().into_iter().filter_map(hash);
-            pending.filter(|hash| !stranded.contains(hash)).collect()
+            pending.filter(|hash| !stuck.contains(hash)).collect()
         };
         for _ in 0..BLOCKS_TO_EXPIRY / 3 {
             if unended(self).is_empty() {

@@ -19,9 +19,9 @@ fn p9_a_payment_that_follows_its_channels_close_is_reported_and_a_takeover_fails
     world.pay_to(OURS, ENDS[0], 5_000_000, 1, true);
     world.liar_leaves();
 
-    assert_eq!(world.ours.node.stranded_payments(), []);
+    assert_eq!(world.ours.node.stuck_payments(), []);
     world.pass_blocks(12);
-    assert_eq!(world.ours.node.stranded_payments(), [world.payments[1].hash]);
+    assert_eq!(world.ours.node.stuck_payments(), [world.payments[1].hash]);
     assert!(!world.payments[1].failed);
     world.must_take_over();
     assert!(world.payments[1].failed && !world.payments[0].failed);

@@ -17,20 +17,20 @@ use lightning::{
 };
 
 /// An HTLC that has ended on chain keeps its payment pending until that is final. This leaves as many blocks to spare.
-const STRANDED_BLOCKS: u32 = 2 * ANTI_REORG_DELAY;
+const STUCK_BLOCKS: u32 = 2 * ANTI_REORG_DELAY;
 
 /// For each pending payment without an HTLC, the height at which it was first seen so.
 #[derive(Default)]
-pub(crate) struct StrandedPayments(Mutex<BTreeMap<PaymentHash, u32>>);
+pub(crate) struct StuckPayments(Mutex<BTreeMap<PaymentHash, u32>>);
 
-impl StrandedPayments {
-    /// Returns those that an earlier call has found without an HTLC too, [`STRANDED_BLOCKS`] ago.
+impl StuckPayments {
+    /// Returns those that an earlier call has found without an HTLC too, [`STUCK_BLOCKS`] ago.
     pub(super) fn find(&self, manager: &ChannelManager, monitors: &ChainMonitor) -> Vec<PaymentHash> {
         let (height, found) = (manager.current_best_block().height, without_htlc(manager, monitors));
         // A half-done change only delays a finding.
         let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         since.retain(|hash, _| found.contains(hash));
-        found.into_iter().filter(|hash| *since.entry(*hash).or_insert(height) + STRANDED_BLOCKS <= height).collect()
+        found.into_iter().filter(|hash| *since.entry(*hash).or_insert(height) + STUCK_BLOCKS <= height).collect()
     }
 }
 
