@@ -10,14 +10,13 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
+use holdfast_commit::{encode::encode_monitor, kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_encoding::EncodedMonitor;
 use holdfast_lightning::ldk::{ChainMonitor, ChannelManager};
 use holdfast_requests::restore::Restore;
 use lightning::{
     chain::channelmonitor::Balance,
     ln::{channel_state::ChannelDetails, types::ChannelId},
-    util::ser::Writeable,
 };
 use serde::{Deserialize, Serialize};
 
@@ -188,6 +187,6 @@ impl ClosedChannels {
     }
 
     fn encoded(&self, channel: ChannelId) -> Option<Vec<u8>> {
-        self.monitors.get_monitor(channel).ok().map(|monitor| monitor.encode())
+        self.monitors.get_monitor(channel).ok().map(|monitor| encode_monitor(&*monitor, 0))
     }
 }

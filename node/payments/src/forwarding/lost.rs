@@ -14,14 +14,13 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
-use holdfast_commit::queue::CommitQueue;
+use holdfast_commit::{encode::encode_monitor, queue::CommitQueue};
 use holdfast_encoding::{Commitments, ForwardedHtlc};
 use holdfast_lightning::ldk::{ChainMonitor, ChannelManager};
 use holdfast_requests::restore::Restore;
 use lightning::{
     ln::{channel_state::InboundHTLCStateDetails, types::ChannelId},
     types::payment::{PaymentHash, PaymentPreimage},
-    util::ser::Writeable,
 };
 
 pub struct LostForwards {
@@ -68,7 +67,7 @@ impl LostForwards {
     }
 
     fn read(&self, channel: ChannelId) -> Vec<ForwardedHtlc> {
-        let bytes = self.monitors.get_monitor(channel).map(|monitor| monitor.encode()).unwrap_or_default();
+        let bytes = self.monitors.get_monitor(channel).map(|monitor| encode_monitor(&*monitor, 0)).unwrap_or_default();
         Commitments::parse(&bytes).map(|commitments| commitments.forwarded_htlcs()).unwrap_or_default()
     }
 
