@@ -22,7 +22,8 @@ const FIELDS: [(&[&str], usize); 5] = [
 ];
 /// Errors may quote such a field, and clients accept only a few KiB of error.
 const OTHER_FIELDS: usize = 512;
-/// These are for other nodes. All other texts are compared or stored in Postgres, which has no NUL.
+/// The leader checks these itself, once it knows that the call is no repeat. All other texts are compared or stored in
+/// Postgres, which has no NUL.
 const MAY_HAVE_NUL: [&str; 2] = ["description", "payer_note"];
 
 /// What gRPC clients accept by default.

@@ -1,6 +1,7 @@
 //! Decodes invoices, offers and refunds. Their texts stay as they are: whoever shows them must escape them.
 
 use bitcoin::{Network, constants::ChainHash};
+use holdfast_orders::payee::must_be_unambiguous;
 use holdfast_proto::{
     error::Error,
     node::{
@@ -20,7 +21,7 @@ use super::{bolt11, bolt12, records::moment};
 pub fn decode(text: &str) -> Result<v1::DecodeResponse, Error> {
     let payee = parse::payee("text", text)?;
     let content = if payee.invoice.is_some() {
-        payee.bolt11().map(|(parsed, _)| Content::Invoice(invoice(&parsed)))
+        payee.bolt11().and_then(|(parsed, _)| must_be_unambiguous(&parsed).map(|()| Content::Invoice(invoice(&parsed))))
     } else if payee.offer.is_some() {
         bolt12::offer(&payee).map(|(parsed, _)| Content::Offer(offer(&parsed)))
     } else if payee.refund.is_some() {

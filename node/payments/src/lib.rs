@@ -20,6 +20,7 @@ pub mod receiving;
 pub mod records;
 pub mod routes;
 pub mod sending;
+mod texts;
 
 use std::sync::Arc;
 

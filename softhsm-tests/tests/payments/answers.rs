@@ -46,7 +46,9 @@ async fn a_key_answers_for_its_own_attempt_and_invoice(scene: &Scene) {
 fn descriptions_come_back_unchanged(scene: &Scene) {
     // A joined emoji, Persian with a non-joiner, and a line break.
     let text = "\u{1f469}\u{200d}\u{1f4bb} \u{645}\u{6cc}\u{200c}\u{631}\u{648}\u{645}\ntwo";
-    for kind in ["invoice", "offer", "refund"] {
+    assert!(scene.fails(&["offer", "create", "5000sat", text]).contains("character 2 is U+200D"));
+    let plain = "\u{1f469} \u{645}\u{6cc}\u{631}\u{648}\u{645}";
+    for (kind, text) in [("invoice", text), ("offer", plain), ("refund", text)] {
         let created = scene.ok(&[kind, "create", "5000sat", text]);
         assert!(kind == "refund" || created["description"] == text, "{created}");
         assert_eq!(scene.ok(&["decode", created[kind].as_str().unwrap()])[kind]["description"], text);

@@ -37,6 +37,7 @@ use crate::{
         job::Job,
         parts::bolt12_id,
     },
+    texts,
 };
 
 /// How long the payee's answer and the payment may take together, unless the payer says otherwise.
@@ -60,6 +61,7 @@ impl Offers {
 
     /// Returns the offer's id once the offer is durable.
     async fn new_offer(&self, request: v1::CreateOfferRequest, key: Option<Key>) -> Result<[u8; 32], Error> {
+        texts::must_be_plain("description", &request.description)?;
         let label = parse::label(request.label)?;
         let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;
         let expiry = limits::duration("expiry", request.expiry)?;
@@ -148,6 +150,7 @@ impl Offers {
             (None, None) => return Err(Error::misuse("amount_msat", "is needed: the offer has no amount")),
         };
         let payment_id = bolt12_id(self.keys.get_secure_random_bytes());
+        let note_check = texts::must_lack_nul("payer_note", &request.payer_note);
         let payer_note = (!request.payer_note.is_empty()).then_some(request.payer_note);
         let budget = Budget::new(amount_msat, request.max_fee_msat, request.retry_for, DEFAULT_RETRY_FOR)?;
         // In capitals, or over several lines, it is still the same offer.
@@ -164,6 +167,7 @@ impl Offers {
         let asked = [b"offer".as_slice(), plain.as_bytes(), note];
         let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, budget, parse::wait(request.wait)?)?
             .formerly_offer(text, note)
+            .checked_if_new(note_check)
             .submitted(submission);
         let job = Job::RequestInvoice { offer: plain, payer_note };
         self.sending.send(permit, outgoing, Start::Job { job, order: request.order }).await

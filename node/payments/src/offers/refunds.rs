@@ -28,6 +28,7 @@ use crate::{
         budget::{Budget, DEFAULT_RETRY_FOR, NO_RETRY},
         parts::bolt12_id,
     },
+    texts,
 };
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(24 * 60 * 60);
@@ -52,7 +53,8 @@ impl Offers {
         };
         let lasts = expiry.as_millis().to_be_bytes();
         let asked = [b"refund".as_slice(), request.description.as_bytes(), &lasts];
-        let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, budget, Duration::ZERO)?;
+        let outgoing = Outgoing::new(row, &request.idempotency_key, &asked, budget, Duration::ZERO)?
+            .checked_if_new(texts::must_lack_nul("description", &request.description));
         let this = self.clone();
         let create = move || {
             let id = PaymentId(payment_id);

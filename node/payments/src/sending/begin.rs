@@ -47,6 +47,8 @@ pub struct Outgoing {
     pub(super) submission: Option<Submission>,
     budget: Budget,
     wait: Duration,
+    /// Why the payment must not begin. A repeat still gets its outcome.
+    flaw: Option<Error>,
 }
 
 impl Outgoing {
@@ -61,11 +63,16 @@ impl Outgoing {
         }
         // LDK must not begin a payment whose row could never be written.
         storable(&Effect::Payment(row.clone())).map_err(Error::Internal)?;
-        Ok(Self { row, key, submission: None, budget, wait })
+        Ok(Self { row, key, submission: None, budget, wait, flaw: None })
     }
 
     pub fn submitted(self, submission: Option<Submission>) -> Self {
         Self { submission, ..self }
+    }
+
+    /// For a check that an earlier release did not make, and whose payments a caller may repeat.
+    pub fn checked_if_new(self, check: Result<(), Error>) -> Self {
+        Self { flaw: self.flaw.or(check.err()), ..self }
     }
 
     /// Earlier releases covered an offer as it was spelled, and version 0.1 without the note.
@@ -291,6 +298,9 @@ impl Sending {
         place: &Arc<Place>,
     ) -> Result<Option<Record>, Error> {
         self.quarantine.must_admit(&Suspect::Payment(outgoing.row.payment_id))?;
+        if let Some(flaw) = &outgoing.flaw {
+            return Err(flaw.clone());
+        }
         if let Some(submission) = &outgoing.submission {
             self.accepted.gateways.make_room(submission).await?;
         }

@@ -1,7 +1,7 @@
 //! Turns an invoice or a node id into the parameters of a route.
 
 use bitcoin::{Network, secp256k1::PublicKey};
-use holdfast_orders::payee::blinded_paths;
+use holdfast_orders::payee::{blinded_paths, must_be_unambiguous};
 use holdfast_proto::error::Error;
 use holdfast_requests::calls::{limits, parse};
 use holdfast_routing::{DEFAULT_MAX_PARTS, MAX_CLTV_DELTA};
@@ -34,6 +34,7 @@ pub fn parse(
             let payee = parse::payee("invoice", text)?;
             let (invoice, _) = payee.bolt11().map_err(|why| Error::misuse("invoice", why))?;
             bolt11::must_be_for(network, &invoice)?;
+            must_be_unambiguous(&invoice).map_err(|why| Error::misuse("invoice", why))?;
             (of_invoice(&invoice)?, parse::amount_for(&payee, amount_msat)?.or(invoice.amount_milli_satoshis()))
         }
         _ => return Err(Error::misuse("node_id", "must be absent if an invoice is given")),

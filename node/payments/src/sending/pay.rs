@@ -8,6 +8,7 @@ use bitcoin::{
     secp256k1::PublicKey,
 };
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_orders::payee::must_be_unambiguous;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::{limits, parse},
@@ -40,6 +41,8 @@ struct Bill {
     metadata: Option<Vec<u8>>,
     params: PaymentParameters,
     text: Option<String>,
+    /// An error if programs may read the text in different ways.
+    unambiguous: Result<(), Error>,
 }
 
 impl Bill {
@@ -72,6 +75,7 @@ impl Bill {
             metadata: invoice.payment_metadata().cloned(),
             params,
             text: Some(text.to_owned()),
+            unambiguous: must_be_unambiguous(&invoice).map_err(|why| Error::misuse("invoice", why)),
         })
     }
 
@@ -89,6 +93,7 @@ impl Bill {
             metadata: (!metadata.is_empty()).then_some(metadata),
             params: routing::to_node(payee, details.final_cltv_delta, details.multi_part, &details.route_hints)?,
             text: None,
+            unambiguous: Ok(()),
         })
     }
 }
@@ -101,7 +106,7 @@ impl Sending {
         submission: Option<Submission>,
     ) -> Result<v1::Payment, Error> {
         self.calls.must_run()?;
-        let Bill { payee, hash, secret, amount_msat, metadata, params, text } = match &request.details {
+        let Bill { payee, hash, secret, amount_msat, metadata, params, text, unambiguous } = match &request.details {
             Some(details) => Bill::of_details(&request, details)?,
             None => Bill::of_invoice(&request, self.network)?,
         };
@@ -124,7 +129,9 @@ impl Sending {
         };
         let (wait, payee) = (parse::wait(request.wait)?, payee.serialize());
         let asked: &[&[u8]] = if is_whole { &[b"bolt11", &hash] } else { &[b"details", &hash, &payee] };
-        let outgoing = Outgoing::new(row, &request.idempotency_key, asked, budget, wait)?.submitted(submission);
+        let outgoing = Outgoing::new(row, &request.idempotency_key, asked, budget, wait)?
+            .submitted(submission)
+            .checked_if_new(unambiguous);
         if is_ours && !is_circle {
             // Nobody checks the secret and the amount of a payment that stays here, so the invoice has to prove them.
             let order = request.allow_internal_with_receipt.then_some(request.order);

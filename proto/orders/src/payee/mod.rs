@@ -13,11 +13,11 @@ use std::str::FromStr;
 use bitcoin::{
     Address,
     address::NetworkUnchecked,
-    bech32::{NoChecksum, primitives::decode::CheckedHrpstring},
+    bech32::{Fe32, NoChecksum, primitives::decode::CheckedHrpstring},
 };
 use holdfast_input::value::{is_blank, pasted};
 use lightning_invoice::{
-    Bolt11Invoice, Bolt11ParseError, Bolt11SemanticError, ParseOrSemanticError, SignedRawBolt11Invoice,
+    Bolt11Invoice, Bolt11ParseError, Bolt11SemanticError, ParseOrSemanticError, RawTaggedField, SignedRawBolt11Invoice,
 };
 
 pub use self::{
@@ -148,6 +148,27 @@ impl Payee {
         place.get_or_insert(text);
         Ok(())
     }
+}
+
+/// Refuses an invoice with a hash, a secret or a payee of a wrong length, as BOLT 11 demands. LDK skips such a field, but
+/// the library with which a payer keeps its books may read that one instead.
+///
+/// [`Payee::bolt11`] accepts these invoices, so that the repeat of an earlier payment still finds its outcome.
+pub fn must_be_unambiguous(invoice: &Bolt11Invoice) -> Result<(), String> {
+    for field in &invoice.clone().into_signed_raw().raw_invoice().data.tagged_fields {
+        let RawTaggedField::UnknownSemantics(skipped) = field else { continue };
+        let name = match skipped.first().copied() {
+            Some(Fe32::P) => "payment hash",
+            Some(Fe32::S) => "payment secret",
+            Some(Fe32::H) => "description hash",
+            Some(Fe32::N) => "node id",
+            _ => continue,
+        };
+        return Err(format!(
+            "has a {name} of a wrong length, so programs may disagree on it: ask the payee for a new one"
+        ));
+    }
+    Ok(())
 }
 
 /// The bytes of an offer or a refund, which may be split by `+` and spaces. `None` unless they end as bech32 demands.
