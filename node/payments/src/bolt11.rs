@@ -35,7 +35,10 @@ pub struct Draft {
 
 impl Draft {
     pub fn build(self) -> Result<RawBolt11Invoice, CreationError> {
-        let builder = InvoiceBuilder::new(currency(self.network));
+        // The signature does not cover where the amount ends, and LND refuses an invoice whose signed bytes also parse with
+        // a shorter one. That second reading begins inside the first field, where a description could supply valid fields.
+        let builder = InvoiceBuilder::new(currency(self.network))
+            .payment_hash(sha256::Hash::from_byte_array(self.payment_hash.0));
         let builder = match self.description_hash {
             Some(hash) => builder.description_hash(sha256::Hash::from_byte_array(hash)),
             None => builder.description(self.description),
@@ -43,7 +46,6 @@ impl Draft {
         let mut builder = builder
             .duration_since_epoch(self.created)
             .payee_pub_key(self.payee)
-            .payment_hash(sha256::Hash::from_byte_array(self.payment_hash.0))
             .payment_secret(self.payment_secret)
             .basic_mpp()
             .min_final_cltv_expiry_delta(self.final_cltv_delta.into())
@@ -94,6 +96,7 @@ fn currency(network: Network) -> Currency {
 mod tests {
     use bitcoin::{
         Address, CompressedPublicKey,
+        bech32::{ByteIterExt, Fe32},
         secp256k1::{Secp256k1, SecretKey},
     };
     use holdfast_orders::{Bill, payout};
@@ -181,5 +184,47 @@ mod tests {
         let invoice = signed(Draft { metadata: vec![0xc0, 0xff], ..draft(Network::Regtest) });
         assert_eq!(invoice.payment_metadata(), Some(&vec![0xc0, 0xff]));
         assert!(invoice.features().unwrap().requires_payment_metadata());
+    }
+
+    /// Whether the signed bytes are also an invoice whose amount is shorter. Five bytes less keep the fields aligned.
+    fn has_second_reading(raw: &RawBolt11Invoice) -> bool {
+        let (prefix, data) = raw.to_raw();
+        let (shorter, rest) = prefix.split_at(prefix.len() - 5);
+        let data: Vec<Fe32> = rest.bytes().bytes_to_fes().chain(data).collect();
+        let other = RawBolt11Invoice::from_raw(shorter, &data);
+        other.is_ok_and(|it| it.payment_hash().is_some() && it.description().is_some())
+    }
+
+    #[test]
+    fn an_order_number_gives_no_invoice_a_second_reading() {
+        let mut with_description_first = 0;
+        for number in 1000..1600 {
+            let invoice = Draft {
+                amount_msat: Some(12_345_000),
+                description: format!("Payment for your order no. {number} at shop.example.com, thank you!!"),
+                created: Duration::from_secs(1_799_496_000),
+                ..draft(Network::Bitcoin)
+            };
+            let mut raw = invoice.build().unwrap();
+            assert!(!has_second_reading(&raw), "{number}");
+            raw.data.tagged_fields[..3].rotate_left(1);
+            with_description_first += usize::from(has_second_reading(&raw));
+        }
+        assert!(with_description_first > 0, "these descriptions no longer show the fault");
+    }
+
+    #[test]
+    fn a_further_hash_secret_or_payee_of_a_wrong_length_is_refused() {
+        for (tag, is_read) in [(Fe32::P, false), (Fe32::S, false), (Fe32::H, false), (Fe32::N, false), (Fe32::T, true)]
+        {
+            let mut raw = draft(Network::Regtest).build().unwrap();
+            // It has 50 characters.
+            let field = [vec![tag, Fe32::P, Fe32::J], vec![Fe32::Q; 50]].concat();
+            raw.data.tagged_fields.push(RawTaggedField::UnknownSemantics(field));
+            let sign = |digest: &_| Ok::<_, ()>(Secp256k1::new().sign_ecdsa_recoverable(digest, &key().0));
+            let decoded = decode(&raw.sign(sign).unwrap().to_string());
+            assert_eq!(decoded.is_ok(), is_read, "{tag}");
+            assert!(decoded.err().is_none_or(|error| error.to_string().contains("wrong length")), "{tag}");
+        }
     }
 }
