@@ -87,7 +87,12 @@ fn first_node(to: &Destination) -> Option<PublicKey> {
 }
 
 /// Returns the shortest way along channels. From the second turn on, a detour follows if there is one.
+///
+/// We ourselves and a peer with an open channel need no way. Any other peer does, even for a message that ends there.
 fn along_channels(search: &Search<'_>, turn: usize) -> Result<Vec<Vec<PublicKey>>, NoWay> {
+    if search.to == search.us || search.exits.get(&search.to) == Some(&true) {
+        return Ok(Vec::new());
+    }
     let mut ways = vec![search.way(&[])?];
     if turn > 0 {
         ways.push(search.way(&ways[0])?);
@@ -185,16 +190,12 @@ impl MessageRouter for ReachableRouter {
             return Err(());
         };
         let exits = self.channels().exits(&peers);
-        let ends_there = !matches!(&to, Destination::BlindedPath(path) if path.blinded_hops().len() > 1);
-        let is_near = first == sender || exits.contains_key(&first.into()) || (ends_there && peers.contains(&first));
         let direct = self.ldk.find_path(sender, peers, to.clone());
-        if is_near {
-            return direct;
-        }
 
         let graph = self.graph.read_only();
         let search = Search { graph: &graph, us: sender.into(), exits, to: first.into() };
         let ways = match along_channels(&search, turn) {
+            Ok(ways) if ways.is_empty() => return direct,
             Ok(ways) => ways,
             Err(why) => {
                 if self.no_way_log.is_due() {
@@ -286,20 +287,26 @@ mod tests {
     const US: u8 = 1;
     const HONEST: u8 = 2;
     const STRANGER: u8 = 3;
+    const HUB: u8 = 99;
 
     fn id(number: u8) -> PublicKey {
         SecretKey::from_slice(&[number; 32]).unwrap().public_key(&Secp256k1::signing_only())
     }
 
-    /// Each node has a public channel for each time that it is listed.
-    fn entry_with(public: &[u8]) -> Option<PublicKey> {
+    /// Each node has a public channel with the hub for each time that it is listed.
+    fn graph_with(public: &[u8]) -> Graph {
         let graph = Graph::new(Network::Regtest, Arc::new(TracingLogger));
         for (scid, node) in (1..).zip(public) {
-            let mut ends = [*node, 99].map(|end| NodeId::from_pubkey(&id(end)));
+            let mut ends = [*node, HUB].map(|end| NodeId::from_pubkey(&id(end)));
             ends.sort();
             let features = ChannelFeatures::empty();
             graph.add_channel_from_partial_announcement(scid, None, 0, features, ends[0], ends[1]).unwrap();
         }
+        graph
+    }
+
+    fn entry_with(public: &[u8]) -> Option<PublicKey> {
+        let graph = graph_with(public);
         let peers = [HONEST, STRANGER].map(|peer| MessageForwardNode { node_id: id(peer), short_channel_id: None });
         entry(&graph, &HashMap::from([(id(HONEST), 100), (id(STRANGER), 6)]), &id(US), &peers)
     }
@@ -330,5 +337,22 @@ mod tests {
     fn a_path_begins_at_an_unannounced_peer_only_as_a_last_resort() {
         assert_eq!(entry_with(&[STRANGER]), Some(id(STRANGER)));
         assert_eq!(entry_with(&[US]), None);
+    }
+
+    #[test]
+    fn a_message_for_a_peer_without_an_open_channel_goes_through_the_hub() {
+        let graph = graph_with(&[STRANGER]);
+        let ways = |with_channel: &[u8], open: &[u8]| {
+            let ours = OurChannels {
+                ages: with_channel.iter().map(|peer| (id(*peer), 0)).collect(),
+                open: open.iter().map(|peer| id(*peer)).collect(),
+                ..Default::default()
+            };
+            let exits = ours.exits(&[id(HUB), id(STRANGER)]);
+            along_channels(&Search { graph: &graph.read_only(), us: id(US).into(), exits, to: id(STRANGER).into() }, 0)
+        };
+        assert_eq!(ways(&[HUB], &[HUB]), Ok(vec![vec![id(HUB)]]));
+        assert_eq!(ways(&[HUB, STRANGER], &[HUB]), Ok(vec![vec![id(HUB)]]));
+        assert_eq!(ways(&[HUB, STRANGER], &[HUB, STRANGER]), Ok(vec![]));
     }
 }

@@ -66,11 +66,17 @@ fn a_message_goes_from_a_peer_with_a_channel_through_nodes_that_announce_onion_m
 }
 
 #[test]
-fn a_connected_node_gets_a_message_directly_only_if_it_has_a_channel_or_is_the_recipient() {
+fn a_connected_node_gets_a_message_directly_only_if_it_has_a_channel_or_there_is_no_other_way() {
     let net = Net::new(&[(1, 2), (1, STRANGER)]);
     assert_eq!(net.way_to(net.path_from(2)), Some(DIRECT));
-    assert_eq!(net.way_to(net.world.path(&[], node(STRANGER))), Some(DIRECT));
+    assert_eq!(
+        net.way_to(net.world.path(&[], node(STRANGER))),
+        Some(vec![1]),
+        "LND would drop it as the recipient too"
+    );
     assert_eq!(net.way_to(net.path_from(STRANGER)), Some(vec![1]), "LND would drop it");
+    let net = Net::new(&[(1, 2)]);
+    assert_eq!(net.way_to(net.world.path(&[], node(STRANGER))), Some(DIRECT));
 }
 
 #[test]
