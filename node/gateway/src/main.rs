@@ -38,6 +38,7 @@ mod submit;
 mod table;
 mod tickets;
 mod token;
+mod unknown_fields;
 mod webhook;
 
 use std::{

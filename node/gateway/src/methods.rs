@@ -21,7 +21,7 @@ use crate::{
     gateway::{Call, Gateway},
     lnd::keys::refuse_key,
     pace::Queue,
-    tickets::Spending,
+    tickets::{Spending, Ticket},
 };
 
 /// In bytes, as protobuf or as JSON.
@@ -181,6 +181,10 @@ impl Method {
 impl Admitted {
     pub fn with_replies(self, replies: Replies) -> Self {
         Self { replies: Mutex::new(Some(replies)), ..self }
+    }
+
+    pub fn ticket(&self) -> &Ticket {
+        &self.call.ticket
     }
 
     /// Paces the writing of a large answer, which fills memory while it waits.

@@ -8,10 +8,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_client::v1;
 use tokio::sync::Notify;
 
 /// Readers wait this long for the body of a request. Their denial stops a slower one.
 const BODY_WITHIN: Duration = Duration::from_millis(500);
+
+/// The rule that refuses a call because the gateway cannot obey one of its fields.
+pub const UNSUPPORTED_FIELD: &str = "unsupported-field";
 
 /// How a call spends money. The leader has a roll call for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,12 +36,20 @@ pub struct Tickets {
 pub struct Ticket {
     /// Of a payment that was submitted. Its answer comes long after the leader has accepted it.
     pub key: OnceLock<String>,
+    /// The leader gets this with the call, and then pays nothing new.
+    pub refusal: OnceLock<v1::SubmitRefusal>,
     body_due: OnceLock<Instant>,
     has_body: AtomicBool,
     is_closed: AtomicBool,
 }
 
 impl Ticket {
+    /// Has the leader refuse the call, unless it repeats one. An older gateway may have ignored the field and paid, and its
+    /// client would take our own refusal for a reason to refund.
+    pub fn refuse_field(&self, reason: &str) {
+        self.refusal.get_or_init(|| v1::SubmitRefusal { rule: UNSUPPORTED_FIELD.into(), reason: reason.into() });
+    }
+
     pub fn await_body(&self) {
         self.body_due.get_or_init(|| Instant::now() + BODY_WITHIN);
     }

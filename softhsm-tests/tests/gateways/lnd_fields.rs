@@ -2,16 +2,22 @@
 
 use anyhow::{Context, Result};
 use bitcoin::{
+    bech32::Fe32,
     hashes::{Hash, sha256},
     secp256k1::{Secp256k1, SecretKey},
 };
+use holdfast_local::Gateway;
+use holdfast_proto::{Message, node::v1};
 use holdfast_softhsm_tests::{
     Scene,
     rest::{Rest, number, text},
     secret,
 };
-use ldk_node::lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
+use ldk_node::lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret, RawTaggedField};
 use serde_json::{Value, json};
+use tonic::Code;
+
+use super::grpc;
 
 /// Needs a wallet whose newest block has confirmed some, but not all, of its coins.
 pub async fn young_coins_count_as_unconfirmed(rest: &Rest) -> Result<()> {
@@ -88,6 +94,57 @@ pub async fn channels_have_aliases_on_request(scene: &Scene, rest: &Rest) -> Res
     // Alice decides when she announces her name.
     let found = alias("?peer_alias_lookup=true").await?;
     assert!(found == "alice" || found.starts_with("unable to lookup peer alias"), "{found}");
+    Ok(())
+}
+
+pub async fn an_unknown_field_stops_a_payment_but_not_its_repeat(scene: &Scene, gateway: &Gateway) -> Result<()> {
+    const FIELD_99: &[u8] = &[0x98, 0x06, 1];
+    let token = gateway.token("spend", &[])?;
+    let invoice = scene.alice().invoice(1_000_000, "from a newer client").await?;
+    let pay = async |key: &str, more: &[u8]| {
+        let request =
+            v1::PayInvoiceRequest { invoice: invoice.clone(), idempotency_key: key.into(), ..Default::default() };
+        let request = [&request.encode_to_vec()[..], more].concat();
+        grpc::call(gateway, "/holdfast.node.v1.Node/PayInvoice", &token, request).await
+    };
+    let refused = pay("newer-1", FIELD_99).await?.unwrap_err();
+    assert!(refused.code() == Code::FailedPrecondition && refused.message().contains("#99"), "{refused}");
+    let paid = v1::Payment::decode(pay("newer-2", &[]).await??)?;
+    let repeated = v1::Payment::decode(pay("newer-2", FIELD_99).await??)?;
+    assert_eq!((repeated.status(), repeated.preimage), (v1::PaymentStatus::Succeeded, paid.preimage));
+
+    // A string encodes itself as field 1, and LND's `payment_request` is field 5.
+    let lnds = [&[5 << 3 | 2][..], &invoice.encode_to_vec()[1..], FIELD_99].concat();
+    let repeated = grpc::call(gateway, "/routerrpc.Router/SendPaymentV2", &token, lnds).await?.unwrap_err();
+    assert_eq!(repeated.message(), "invoice is already paid");
+    Ok(())
+}
+
+pub async fn texts_that_other_nodes_refuse_are_neither_written_nor_paid(rest: &Rest) -> Result<()> {
+    let key = SecretKey::from_slice(&secret().0)?;
+    let mut raw = InvoiceBuilder::new(Currency::Regtest)
+        .description("tea".into())
+        .amount_milli_satoshis(1000)
+        .payment_hash(sha256::Hash::hash(b"two hashes"))
+        .payment_secret(PaymentSecret([1; 32]))
+        .current_timestamp()
+        .build_raw()
+        .unwrap();
+    raw.data.tagged_fields.push(RawTaggedField::UnknownSemantics(vec![Fe32::P, Fe32::Q, Fe32::P, Fe32::Q]));
+    let sign = |digest: &_| Ok::<_, ()>(Secp256k1::new().sign_ecdsa_recoverable(digest, &key));
+    let two_hashes = raw.sign(sign).unwrap().to_string();
+    let offer = rest.ok("POST /holdfast/v1/offers", json!({ "amount_msat": 1000, "description": "tea" })).await?;
+    rest.ok("POST /v1/invoices", json!({ "memo": "two\nlines" })).await?;
+    for (route, body, says) in [
+        (format!("GET /v1/payreq/{two_hashes}").as_str(), Value::Null, "wrong length"),
+        ("POST /v1/channels/transactions", json!({ "payment_request": two_hashes }), "wrong length"),
+        ("POST /v1/invoices", json!({ "memo": "a\0" }), "U+0000"),
+        ("POST /holdfast/v1/offers", json!({ "description": "two\nlines" }), "U+000A"),
+        ("POST /holdfast/v1/payments/offer", json!({ "offer": offer["offer"], "payer_note": "a\0" }), "U+0000"),
+    ] {
+        let message = refusal(rest, route, body).await?;
+        assert!(message.contains(says), "{route}: {message}");
+    }
     Ok(())
 }
 

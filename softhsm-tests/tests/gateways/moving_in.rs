@@ -59,7 +59,7 @@ async fn lookups_and_streams_continue_and_no_imported_hash_is_paid_twice() -> Re
     let payable = [1, 2].map(|at| hash(text(&invoices[at]["payment_request"])).to_string());
     let expected = json!({
         "invoices": 3, "payments": 2, "payments_in_flight": [in_flight], "held_invoices": [], "payable_invoices": 2,
-        "payable_invoice_hashes": payable, "deleted_in_flight": [], "skipped": []
+        "payable_offer_hashes": [], "payable_invoice_hashes": payable, "deleted_in_flight": [], "skipped": []
     });
     assert_eq!(report, expected);
     let track =

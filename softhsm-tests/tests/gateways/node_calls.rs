@@ -36,6 +36,8 @@ async fn invoices_routes_withdrawals_and_histories_are_as_asked() -> Result<()> 
     records_travel_both_ways(&scene, &rest).await?;
     a_payment_leaves_through_its_first_channel(&scene, &rest).await?;
     super::routes::clients_choose_their_routes(&scene, &gateway).await?;
+    lnd_fields::an_unknown_field_stops_a_payment_but_not_its_repeat(&scene, &gateway).await?;
+    lnd_fields::texts_that_other_nodes_refuse_are_neither_written_nor_paid(&rest).await?;
     one_transaction_pays_many(&scene, &rest).await?;
     lnd_fields::young_coins_count_as_unconfirmed(&rest).await?;
     lnd_fields::refused_withdrawals_get_lnds_words(&scene, &rest).await?;
@@ -116,6 +118,13 @@ async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) 
     let paid = scene.whole_payment(text(&serde_json::from_slice::<Value>(&paid)?["payment_id"])).await?;
     let hops = &paid.parts.iter().find(|part| part.succeeded).context("no part")?.hops;
     assert_eq!(hops.iter().map(|hop| &hop.node_id).collect::<Vec<_>>(), [&from, &to]);
+    let invoice = bob.invoice(1_000_000, "the long way again").await?;
+    let request = json!({
+        "payment_request": invoice, "fee_limit_sat": 50, "outgoing_chan_ids": [chan_id], "no_inflight_updates": true
+    });
+    let answer = rest.ok("POST /v2/router/send", request).await?;
+    let hops = &answer["result"]["htlcs"][0]["route"]["hops"];
+    assert_eq!((&hops[0]["chan_id"], text(&hops[1]["pub_key"])), (chan_id, to.as_str()), "{answer}");
 
     // The replica knows the preimage, so a rebalance borrows from the allowance.
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "47000sat"]);

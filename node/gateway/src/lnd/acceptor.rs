@@ -14,6 +14,7 @@ use tokio::time::sleep;
 use tonic::Status;
 
 use super::{
+    CONTRACT,
     convert::{bytes, unsigned},
     errors::refuse,
     proto::lnrpc::{self, CommitmentType},
@@ -22,7 +23,9 @@ use crate::{
     gateway::{Call, POLL, is_certain, new_key},
     leader::ask,
     methods::{Answers, Replies, decode},
+    unknown_fields,
 };
+use hyper::body::Bytes;
 
 /// As LND limits it, in bytes.
 const LONGEST_ERROR: usize = 500;
@@ -54,7 +57,7 @@ pub async fn serve(call: Call, mut replies: Replies, answers: Answers) -> Result
             biased;
             reply = replies.next() => {
                 let Some(reply) = reply else { return Ok(()) };
-                let verdict = verdict(decode(reply?)?);
+                let verdict = read_verdict(reply?)?;
                 if seen.contains(&verdict.request_id) && verdicts.iter().all(|it| it.request_id != verdict.request_id) {
                     verdicts.push(verdict);
                 }
@@ -108,8 +111,14 @@ fn question(request: v1::ChannelRequest, network: Option<Network>) -> lnrpc::Cha
     }
 }
 
+fn read_verdict(reply: Bytes) -> Result<v1::ChannelVerdict, Status> {
+    let descriptor = CONTRACT.get_message_by_name("lnrpc.ChannelAcceptResponse");
+    let has_unknown_field = descriptor.is_some_and(|it| unknown_fields::are_in(it, &reply));
+    Ok(verdict(decode(reply)?, has_unknown_field))
+}
+
 /// A consent under terms that the node cannot set is a refusal. An error would end the stream, and all screening with it.
-fn verdict(reply: lnrpc::ChannelAcceptResponse) -> v1::ChannelVerdict {
+fn verdict(reply: lnrpc::ChannelAcceptResponse, has_unknown_field: bool) -> v1::ChannelVerdict {
     let lnrpc::ChannelAcceptResponse {
         accept,
         pending_chan_id,
@@ -133,6 +142,7 @@ fn verdict(reply: lnrpc::ChannelAcceptResponse) -> v1::ChannelVerdict {
         ("max_htlc_count", max_htlc_count > 0),
         ("min_htlc_in", min_htlc_in > 0),
         ("min_accept_depth", min_accept_depth > 0),
+        ("a field of a newer LND", has_unknown_field),
     ]);
     if let (true, Err(status)) = (accept, &terms) {
         tracing::warn!(why = status.message(), "refused a channel that a ChannelAcceptor has accepted");
@@ -144,12 +154,17 @@ fn verdict(reply: lnrpc::ChannelAcceptResponse) -> v1::ChannelVerdict {
 
 #[cfg(test)]
 mod tests {
+    use prost::Message;
+
     use super::*;
 
     #[test]
     fn only_a_plain_consent_accepts_a_channel() {
         let plain = lnrpc::ChannelAcceptResponse { accept: true, ..Default::default() };
+        let verdict = |reply: lnrpc::ChannelAcceptResponse| read_verdict(reply.encode_to_vec().into()).unwrap();
         assert!(verdict(plain.clone()).accept);
+        let with_field_99 = [plain.encode_to_vec(), vec![0x98, 0x06, 1]].concat();
+        assert!(!read_verdict(with_field_99.into()).unwrap().accept);
         assert!(!verdict(lnrpc::ChannelAcceptResponse { min_accept_depth: 12, ..plain.clone() }).accept);
         let refusal = verdict(lnrpc::ChannelAcceptResponse { error: "€".repeat(200), ..plain });
         assert_eq!((refusal.accept, refusal.reason.len()), (false, 498));

@@ -54,7 +54,7 @@ const OBEYED: &[(&str, &str)] = &[
     ("lnrpc.FundingShim", "psbt_shim"),
     ("lnrpc.FundingShimCancel", "pending_chan_id"),
     ("lnrpc.FundingTransitionMsg", "shim_cancel psbt_verify psbt_finalize"),
-    ("lnrpc.GetTransactionsRequest", "start_height end_height account index_offset max_transactions"),
+    ("lnrpc.GetTransactionsRequest", "start_height end_height account index_offset max_transactions reverse"),
     ("lnrpc.Hop", "chan_id expiry amt_to_forward_msat pub_key mpp_record custom_records metadata"),
     ("lnrpc.HopHint", "node_id chan_id fee_base_msat fee_proportional_millionths cltv_expiry_delta"),
     ("lnrpc.Invoice", "memo r_preimage value value_msat description_hash expiry cltv_expiry route_hints private"),
@@ -83,12 +83,13 @@ const OBEYED: &[(&str, &str)] = &[
          scid_alias base_fee fee_rate use_base_fee use_fee_rate",
     ),
     ("lnrpc.OutPoint", "txid_bytes txid_str output_index"),
+    ("lnrpc.PartialPolicyUpdate", "base_fee_msat fee_rate time_lock_delta"),
     ("lnrpc.PayReqString", "pay_req"),
     ("lnrpc.PaymentHash", "r_hash_str r_hash"),
     (
         "lnrpc.PolicyUpdateRequest",
         "global chan_point base_fee_msat fee_rate fee_rate_ppm time_lock_delta max_htlc_msat min_htlc_msat \
-         min_htlc_msat_specified",
+         min_htlc_msat_specified partial_update",
     ),
     ("lnrpc.PsbtShim", "pending_chan_id base_psbt no_publish"),
     (
@@ -97,7 +98,7 @@ const OBEYED: &[(&str, &str)] = &[
          cltv_limit dest_custom_records outgoing_chan_id outgoing_chan_ids last_hop_pubkey route_hints",
     ),
     ("lnrpc.RestoreChanBackupRequest", "chan_backups multi_chan_backup"),
-    ("lnrpc.Route", "total_time_lock total_amt_msat hops"),
+    ("lnrpc.Route", "total_time_lock total_amt_msat hops source_pub_key"),
     ("lnrpc.RouteHint", "hop_hints"),
     ("lnrpc.SendCoinsRequest", "addr amount target_conf sat_per_vbyte sat_per_byte send_all label outpoints"),
     ("lnrpc.SendManyRequest", "AddrToAmount target_conf sat_per_vbyte sat_per_byte label"),
@@ -110,7 +111,10 @@ const OBEYED: &[(&str, &str)] = &[
     ("lnrpc.SignMessageRequest", "msg"),
     ("lnrpc.VerifyMessageRequest", "msg signature"),
     ("lnrpc.WalletBalanceRequest", "account min_confs"),
-    ("routerrpc.BuildRouteRequest", "amt_msat final_cltv_delta outgoing_chan_id hop_pubkeys payment_addr"),
+    (
+        "routerrpc.BuildRouteRequest",
+        "amt_msat final_cltv_delta outgoing_chan_id hop_pubkeys payment_addr source_pub_key",
+    ),
     ("routerrpc.RouteFeeRequest", "dest amt_sat payment_request"),
     (
         "routerrpc.SendPaymentRequest",
@@ -151,7 +155,7 @@ fn every_field_of_a_request_is_obeyed_or_documented_as_refused_or_without_effect
 }
 
 /// Returns the fields of a message, and those inside its obeyed ones.
-fn fields(call: &str, message: &MessageDescriptor) -> Vec<FieldDescriptor> {
+pub fn fields(call: &str, message: &MessageDescriptor) -> Vec<FieldDescriptor> {
     let mut all = Vec::new();
     for field in message.fields() {
         if let Kind::Message(inner) = field.kind()
@@ -165,7 +169,7 @@ fn fields(call: &str, message: &MessageDescriptor) -> Vec<FieldDescriptor> {
     all
 }
 
-fn is_obeyed(call: &str, field: &FieldDescriptor) -> bool {
+pub fn is_obeyed(call: &str, field: &FieldDescriptor) -> bool {
     let parent = field.parent_message();
     let lists_it = |names: &str| names.split(' ').any(|name| name == field.name());
     // This call shares its request with `GetTransactions`, but reads none of it.

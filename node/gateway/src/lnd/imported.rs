@@ -41,6 +41,8 @@ pub trait Listed: Message + Default + Clone {
     fn head(&self) -> v1::ImportedRecord;
     /// The fields that a client books by. Protobuf has no fixed encoding for a map.
     fn sealed(&self) -> Vec<u8>;
+    /// Returns the number of its state, if a newer LND has added that one.
+    fn unknown_state(&self) -> Option<i32>;
     /// Drops secrets and bulk.
     fn trim(&mut self);
 
@@ -49,6 +51,11 @@ pub trait Listed: Message + Default + Clone {
 
     /// What to show of it if its seal is wrong.
     fn unproven(self) -> Self {
+        self
+    }
+
+    /// Adds the fields that follow from the sealed ones, and that an older LND or import has left out.
+    fn completed(self) -> Self {
         self
     }
 
@@ -119,7 +126,8 @@ impl Listed for lnrpc::Invoice {
     fn head(&self) -> v1::ImportedRecord {
         let status = match self.state() {
             InvoiceState::Open => PaymentStatus::Pending,
-            InvoiceState::Accepted => PaymentStatus::Held,
+            // A preimage that is out does not yet mean that LND gets the money.
+            InvoiceState::Accepted | InvoiceState::PendingSettle => PaymentStatus::Held,
             // It can be paid again.
             InvoiceState::Settled if self.is_amp => PaymentStatus::Pending,
             InvoiceState::Settled => PaymentStatus::Succeeded,
@@ -142,6 +150,8 @@ impl Listed for lnrpc::Invoice {
     fn sealed(&self) -> Vec<u8> {
         let mut plain = self.clone();
         plain.features.clear();
+        // A gateway of version 0.9 drops this field, and must get the same seal.
+        plain.preimage_released = false;
         let records = plain.htlcs.iter_mut().map(|htlc| BTreeMap::from_iter(htlc.custom_records.drain()));
         let records = serde_json::json!(records.collect::<Vec<_>>()).to_string();
         let sets = BTreeMap::from_iter(plain.amp_invoice_state.drain());
@@ -153,7 +163,18 @@ impl Listed for lnrpc::Invoice {
         sealed
     }
 
+    fn unknown_state(&self) -> Option<i32> {
+        InvoiceState::try_from(self.state).is_err().then_some(self.state)
+    }
+
+    fn completed(mut self) -> Self {
+        self.preimage_released |= self.state() == InvoiceState::Settled && !self.is_amp;
+        self
+    }
+
     fn trim(&mut self) {
+        // The payment of an offer has no payment request, which clients accept only in a keysend.
+        self.is_keysend |= self.bolt12_detail.take().is_some();
         if self.state() != InvoiceState::Settled {
             self.r_preimage.clear();
         }
@@ -248,6 +269,10 @@ impl Listed for lnrpc::Payment {
         [b"payment", &Self { htlcs: vec![], ..self.clone() }.encode_to_vec()[..]].concat()
     }
 
+    fn unknown_state(&self) -> Option<i32> {
+        lnrpc::payment::PaymentStatus::try_from(self.status).is_err().then_some(self.status)
+    }
+
     fn fail(&mut self) {
         self.set_status(lnrpc::payment::PaymentStatus::Failed);
         self.set_failure_reason(lnrpc::PaymentFailureReason::FailureReasonError);
@@ -288,7 +313,7 @@ pub async fn ask<T: Listed>(call: &Call, query: v1::FindImportedRequest) -> Resu
 fn open<T: Listed>(record: v1::ImportedRecord, key: Option<&hmac::Key>) -> Result<T, Status> {
     let entry: T = decode(record.body.into())?;
     let is_proven = key.is_none_or(|key| hmac::verify(key, &entry.sealed(), &record.seal).is_ok());
-    Ok(if is_proven { entry.with_settle_index(unsigned(record.settle_index)) } else { entry.unproven() })
+    Ok(if is_proven { entry.with_settle_index(unsigned(record.settle_index)).completed() } else { entry.unproven() })
 }
 
 /// Returns the cancelled form of an unpaid invoice that LND no longer lists. LND deletes only those that it has cancelled.
@@ -371,11 +396,31 @@ mod tests {
             lnrpc::Invoice { r_hash: vec![1; 32], r_preimage: vec![2; 32], add_index: 7, ..Default::default() };
         let paid = lnrpc::Invoice { state: InvoiceState::Settled.into(), amt_paid_msat: 9, ..unpaid.clone() };
         let opened = |record| open::<lnrpc::Invoice>(record, Some(&key)).unwrap();
-        assert_eq!(opened(paid.clone().into_record(&key)), paid);
+        assert_eq!(opened(paid.clone().into_record(&key)), lnrpc::Invoice { preimage_released: true, ..paid.clone() });
         assert_eq!(lnrpc::Invoice { is_amp: true, ..paid.clone() }.head().status(), PaymentStatus::Pending);
         assert!(opened(unpaid.clone().into_record(&key)).r_preimage.is_empty());
         let forged = opened(v1::ImportedRecord { body: paid.encode_to_vec(), ..unpaid.into_record(&key) });
         assert_eq!((forged.state(), forged.amt_paid_msat, forged.add_index), (InvoiceState::Open, 0, 7));
         assert!(forged.is_keysend && forged.payment_request.is_empty());
+    }
+
+    #[test]
+    fn an_expired_invoice_whose_claim_is_pending_stays_held() {
+        let mut invoice = lnrpc::Invoice { state: 4, creation_date: 100, expiry: 60, ..Default::default() };
+        invoice.expire(1000);
+        assert_eq!((invoice.head().status(), invoice.unknown_state()), (PaymentStatus::Held, None));
+        assert_eq!(lnrpc::Invoice { state: 5, ..invoice }.unknown_state(), Some(5));
+        assert_eq!(lnrpc::Payment { status: 5, ..Default::default() }.unknown_state(), Some(5));
+    }
+
+    #[test]
+    fn the_payment_of_an_offer_is_a_keysend_whose_seal_needs_no_new_field() {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, b"the gateways' key");
+        let paid = lnrpc::Invoice { state: InvoiceState::Settled.into(), ..Default::default() };
+        let bolt12_detail = Some(lnrpc::OfferInvoiceDetail { quantity: 2, ..Default::default() });
+        let record = lnrpc::Invoice { bolt12_detail, preimage_released: true, ..paid.clone() }.into_record(&key);
+        assert_eq!(record.seal, lnrpc::Invoice { is_keysend: true, ..paid }.into_record(&key).seal);
+        let shown = open::<lnrpc::Invoice>(record, Some(&key)).unwrap();
+        assert!(shown.is_keysend && shown.preimage_released && shown.state() == InvoiceState::Settled);
     }
 }

@@ -7,7 +7,10 @@ use bitcoin::{
     hashes::{Hash, sha256},
 };
 use holdfast_client::{
-    orders::{Bill, payee::Payee},
+    orders::{
+        Bill,
+        payee::{Payee, must_be_unambiguous},
+    },
     v1::{self, PaymentDirection::Inbound, PaymentStatus},
 };
 use holdfast_proto::node::count;
@@ -145,7 +148,7 @@ pub async fn settle(
         InvoiceState::Settled => Ok(invoicesrpc::SettleInvoiceResp {}),
         InvoiceState::Open => Err(Status::unknown("invoice still open")),
         InvoiceState::Canceled => Err(Status::unknown("invoice already canceled")),
-        InvoiceState::Accepted => Err(status),
+        InvoiceState::Accepted | InvoiceState::PendingSettle => Err(status),
     }
 }
 
@@ -263,6 +266,7 @@ pub async fn subscribe_single(
 /// Clients check a customer's invoice with this call, so it refuses one of another network.
 pub async fn decode(call: Call, request: lnrpc::PayReqString) -> Result<lnrpc::PayReq, Status> {
     let (_, invoice) = parse(&request.pay_req)?;
+    must_be_unambiguous(&invoice).map_err(|why| Status::invalid_argument(format!("the payment request {why}")))?;
     let (currency, name) = match call.network().await? {
         Network::Bitcoin => (Currency::Bitcoin, "mainnet"),
         Network::Testnet => (Currency::BitcoinTestnet, "testnet3"),
@@ -321,6 +325,7 @@ pub fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
         value: terms.num_msat / 1000,
         value_msat: terms.num_msat,
         settled,
+        preimage_released: settled,
         creation_date: terms.timestamp,
         settle_date: if settled { seconds(payment.update_time) } else { 0 },
         payment_request: if is_keysend { String::new() } else { payment.invoice.clone() },
@@ -367,7 +372,7 @@ fn htlc(payment: &v1::Payment, state: InvoiceState) -> Option<lnrpc::InvoiceHtlc
     let (changed_s, amt_msat) = (seconds(payment.update_time), unsigned(payment.amount_msat?));
     let (state, resolve_time) = match state {
         InvoiceState::Open => return None,
-        InvoiceState::Accepted => (lnrpc::InvoiceHtlcState::Accepted, 0),
+        InvoiceState::Accepted | InvoiceState::PendingSettle => (lnrpc::InvoiceHtlcState::Accepted, 0),
         InvoiceState::Settled => (lnrpc::InvoiceHtlcState::Settled, changed_s),
         InvoiceState::Canceled => (lnrpc::InvoiceHtlcState::Canceled, changed_s),
     };

@@ -27,6 +27,8 @@ mod pay_sync;
 mod payments;
 mod policy;
 pub mod proto;
+#[cfg(test)]
+mod release_check;
 mod routes;
 mod send_to_route;
 mod wallet;

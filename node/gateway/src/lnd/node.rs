@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Clients choose their calls by LND's version.
-const MINOR: u32 = 21;
+const MINOR: u32 = 22;
 
 fn lnd_version() -> String {
     format!("0.{MINOR}.0-beta")

@@ -12,7 +12,6 @@ use holdfast_client::{
 };
 use holdfast_proto::node::{count, duration, signed};
 use lightning_invoice::Bolt11Invoice;
-use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{
@@ -20,11 +19,11 @@ use super::{
     errors::refuse,
     imported::Listed,
     invoices,
-    payments::{find, of_earlier_node, outcome, payment},
+    payments::{add_routes, find, of_earlier_node, outcome, payment},
     proto::{lnrpc, routerrpc},
 };
 use crate::{
-    gateway::{Call, POLL, is_certain},
+    gateway::{Call, is_certain},
     methods::Answers,
     submit::Spend,
 };
@@ -88,12 +87,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     }
     match outcome {
         Ok(mut ended) => {
-            // A payment that a peer got at once is spared the query. The outcome must not depend on it.
-            if ended.fee_msat != Some(0) || is_rebalance {
-                let _ =
-                    timeout(if is_rebalance { 10 * POLL } else { POLL }, add_parts(&call, &mut ended, is_rebalance))
-                        .await;
-            }
+            add_routes(&call, &mut ended, is_rebalance).await;
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
         Err(status) if status.code() == Code::AlreadyExists => {
@@ -107,19 +101,6 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
         Err(status) => return Err(status),
     }
     Ok(())
-}
-
-/// The node learns a part's route a round trip after the preimage. Programs that rebalance book by it, so they wait.
-async fn add_parts(call: &Call, ended: &mut v1::Payment, waits: bool) {
-    const AGAIN: Duration = Duration::from_millis(50);
-    while let Ok(Some(whole)) = find(call, ended.payment_hash.clone(), v1::PaymentDirection::Outbound).await {
-        ended.parts = whole.parts;
-        let arrived_msat: i64 = ended.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
-        if !waits || ended.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= ended.amount_msat {
-            return;
-        }
-        sleep(AGAIN).await;
-    }
 }
 
 impl Order {

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::{StreamExt, TryStreamExt, future::join_all, stream};
 use holdfast_client::v1::{self, PaymentDirection, PaymentDirection::Outbound, PaymentStatus, event::Subject};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{
@@ -44,6 +44,28 @@ pub async fn outcome(call: &Call, payment_id: String) -> Result<Option<v1::Payme
     }
 }
 
+/// Adds the routes to a payment that has just ended. The node records a route only when its HTLC has gone, a round trip
+/// after the preimage, so this waits for it. The outcome must not depend on that: after an error or a timeout, it gives up.
+pub async fn add_routes(call: &Call, ended: &mut v1::Payment, is_rebalance: bool) {
+    const AGAIN: Duration = Duration::from_millis(50);
+    // Without a fee, the payee is nearly always a peer, and the wait would slow the fastest payments most. But programs
+    // that rebalance book by the route.
+    if ended.fee_msat == Some(0) && !is_rebalance {
+        return;
+    }
+    let read = async {
+        while let Ok(Some(whole)) = find(call, ended.payment_id.clone(), Outbound).await {
+            ended.parts = whole.parts;
+            let arrived_msat: i64 = ended.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
+            if ended.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= ended.amount_msat {
+                return;
+            }
+            sleep(AGAIN).await;
+        }
+    };
+    let _ = timeout(10 * POLL, read).await;
+}
+
 /// The payment that an event is about, as it was then, if it has this direction.
 pub fn about(entry: &Entry, direction: PaymentDirection) -> Option<&v1::Payment> {
     match &entry.event.subject {
@@ -71,8 +93,12 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
     let hash = convert::hash("payment_hash", &request.payment_hash)?;
     let mut events = call.gateway.feed.follow_payment(&hash, Outbound).await?;
     let mut wants_pending = !request.no_inflight_updates;
+    let mut was_pending = false;
     loop {
-        let own = outcome(&call, hash.clone()).await?;
+        let mut own = outcome(&call, hash.clone()).await?;
+        if was_pending && let Some(paid) = own.as_mut().filter(|own| own.status() == PaymentStatus::Succeeded) {
+            add_routes(&call, paid, false).await;
+        }
         let earlier = of_earlier_node(&call, &hash, own.as_ref()).await?;
         // An import has no event. Nor has the end of the doubt whether lost commits have retried a failure.
         let wait = if earlier.is_some() { POLL } else { Duration::from_secs(60) };
@@ -85,6 +111,7 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
         if is_final {
             return Ok(());
         }
+        was_pending = true;
         timeout(wait, events.changed()).await.unwrap_or(Ok(()))?;
     }
 }

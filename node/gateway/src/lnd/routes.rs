@@ -24,9 +24,9 @@ const MAX_CLTV_DELTA: u32 = 2016;
 const BITCOIN_MSAT: i64 = 100_000_000_000;
 
 pub async fn query(call: Call, request: lnrpc::QueryRoutesRequest) -> Result<lnrpc::QueryRoutesResponse, Status> {
-    let (source, us) = (&request.source_pub_key, hex::encode(call.gateway.node.node_id().await?));
+    let us = hex::encode(call.gateway.node.node_id().await?);
+    must_begin_at(&us, &request.source_pub_key)?;
     refuse(&[
-        ("another node as source_pub_key", !source.is_empty() && !source.eq_ignore_ascii_case(&us)),
         ("ignored_edges", !request.ignored_edges.is_empty()),
         ("blinded_payment_paths", !request.blinded_payment_paths.is_empty()),
     ])?;
@@ -60,7 +60,7 @@ pub async fn query(call: Call, request: lnrpc::QueryRoutesRequest) -> Result<lnr
         through_node_ids: Vec::new(),
     };
     let planned = ask!(call, plan_route, asked).await?;
-    let mut route = route(&planned.route.ok_or_else(|| Status::unknown(NO_PATH))?.hops);
+    let mut route = route(us, &planned.route.ok_or_else(|| Status::unknown(NO_PATH))?.hops);
     if let Some(last) = route.hops.last_mut() {
         last.custom_records = request.dest_custom_records;
     }
@@ -68,6 +68,8 @@ pub async fn query(call: Call, request: lnrpc::QueryRoutesRequest) -> Result<lnr
 }
 
 pub async fn build(call: Call, request: routerrpc::BuildRouteRequest) -> Result<routerrpc::BuildRouteResponse, Status> {
+    let us = hex::encode(call.gateway.node.node_id().await?);
+    must_begin_at(&us, &hex::encode(&request.source_pub_key))?;
     refuse(&[("first_hop_custom_records", !request.first_hop_custom_records.is_empty())])?;
     if request.hop_pubkeys.is_empty() {
         return Err(Status::invalid_argument("no hops specified"));
@@ -81,7 +83,7 @@ pub async fn build(call: Call, request: routerrpc::BuildRouteRequest) -> Result<
         ..Default::default()
     };
     let v1::PlanRouteResponse { route: planned, explanation, .. } = ask!(call, plan_route, asked).await?;
-    let mut route = route(&planned.ok_or_else(|| Status::unknown(format!("{NO_CHANNEL}: {explanation}")))?.hops);
+    let mut route = route(us, &planned.ok_or_else(|| Status::unknown(format!("{NO_CHANNEL}: {explanation}")))?.hops);
     if let Some((last, payment_addr)) = route.hops.last_mut().zip(given(request.payment_addr)) {
         convert::hash("payment_addr", &payment_addr)?;
         last.mpp_record = Some(lnrpc::MppRecord { payment_addr, total_amt_msat: last.amt_to_forward_msat });
@@ -89,8 +91,9 @@ pub async fn build(call: Call, request: routerrpc::BuildRouteRequest) -> Result<
     Ok(routerrpc::BuildRouteResponse { route: Some(route) })
 }
 
-/// LND probes for an invoice. Here, a `read` token must tie up no money.
+/// LND probes for an invoice. Here, a `read` macaroon must tie up no money.
 pub async fn estimate(call: Call, request: routerrpc::RouteFeeRequest) -> Result<routerrpc::RouteFeeResponse, Status> {
+    refuse(&[("outgoing_chan_ids", !request.outgoing_chan_ids.is_empty())])?;
     let has_invoice = !request.payment_request.is_empty();
     if has_invoice != request.dest.is_empty() {
         return Err(Status::invalid_argument("give either dest or payment_request"));
@@ -123,7 +126,12 @@ pub async fn reset(
     Ok(routerrpc::ResetMissionControlResponse {})
 }
 
-fn route(hops: &[v1::ExactHop]) -> lnrpc::Route {
+/// Refuses a route whose `source` is another node. An empty one means our own.
+pub fn must_begin_at(us: &str, source: &str) -> Result<(), Status> {
+    refuse(&[("another node as source_pub_key", !source.is_empty() && !source.eq_ignore_ascii_case(us))])
+}
+
+fn route(source_pub_key: String, hops: &[v1::ExactHop]) -> lnrpc::Route {
     let Some((first, last)) = hops.first().zip(hops.last()) else { return lnrpc::Route::default() };
     let hop = |(hop, next): (&v1::ExactHop, &v1::ExactHop)| {
         let fee_msat = hop.amount_msat.saturating_sub(next.amount_msat);
@@ -148,6 +156,7 @@ fn route(hops: &[v1::ExactHop]) -> lnrpc::Route {
         total_amt_msat: first.amount_msat,
         total_fees: total_fees_msat / 1000,
         total_fees_msat,
+        source_pub_key,
         ..Default::default()
     }
 }

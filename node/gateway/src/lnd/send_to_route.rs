@@ -19,6 +19,7 @@ use super::{
         lnrpc::{self, htlc_attempt::HtlcStatus},
         routerrpc,
     },
+    routes::must_begin_at,
 };
 use crate::{
     gateway::Call,
@@ -29,6 +30,10 @@ pub async fn send(call: Call, request: routerrpc::SendToRouteRequest) -> Result<
     // A failed hash can always be tried again.
     let routerrpc::SendToRouteRequest { payment_hash, route, first_hop_custom_records, skip_temp_err: _ } = request;
     refuse(&[("first_hop_custom_records", !first_hop_custom_records.is_empty())])?;
+    let us = hex::encode(call.gateway.node.node_id().await?);
+    if let Err(status) = must_begin_at(&us, route.as_ref().map_or("", |route| &route.source_pub_key)) {
+        call.ticket.refuse_field(status.message());
+    }
     let attempt_time_ns = nanoseconds(Some(SystemTime::now().into()));
     let mut request = part(convert::hash("payment_hash", &payment_hash)?, route.clone().unwrap_or_default())?;
     let open = call.authorise_part(&mut request).await?.ok_or_else(|| Status::already_exists(IN_FLIGHT))?;

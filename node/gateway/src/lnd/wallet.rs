@@ -245,13 +245,18 @@ pub async fn transactions(
     let page = select(&call, selection, most as usize).await?;
     let tip = call.info().await?.block_height;
     let mut transactions: Vec<_> = page.into_iter().map(|listed| transaction(listed, tip)).collect();
-    transactions.sort_by_key(|it| it.num_confirmations);
+    sort(&mut transactions, request.reverse);
     let first_index = if transactions.is_empty() { 0 } else { request.index_offset.into() };
     Ok(lnrpc::TransactionDetails {
         first_index,
         last_index: first_index + transactions.len().saturating_sub(1) as u64,
         transactions,
     })
+}
+
+/// Puts the newest transaction of a page first, or with `reverse` the oldest. Those of one block keep their order.
+fn sort(page: &mut [lnrpc::Transaction], reverse: bool) {
+    page.sort_by_key(|it| if reverse { -it.num_confirmations } else { it.num_confirmations });
 }
 
 pub async fn one_transaction(
@@ -447,6 +452,16 @@ mod tests {
             let request =
                 walletrpc::ListUnspentRequest { unconfirmed_only, min_confs, max_confs: given, ..Default::default() };
             assert_eq!(max_confs(&request).ok(), expected, "{request:?}");
+        }
+    }
+
+    #[test]
+    fn reverse_puts_the_oldest_transaction_first() {
+        for (reverse, expected) in [(false, [0, 1, 7]), (true, [7, 1, 0])] {
+            let mut page =
+                [1, 0, 7].map(|num_confirmations| lnrpc::Transaction { num_confirmations, ..Default::default() });
+            sort(&mut page, reverse);
+            assert_eq!(page.map(|it| it.num_confirmations), expected);
         }
     }
 }

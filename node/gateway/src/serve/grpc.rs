@@ -20,7 +20,7 @@ use super::{
 use crate::{
     methods::{LARGEST_REQUEST, Method},
     pace::Queue,
-    table,
+    table, unknown_fields,
 };
 
 /// Some clients wait for the head of a subscription before they cause its first message.
@@ -50,8 +50,11 @@ pub async fn answer(client: &Exchange, request: Request<Incoming>) -> Response<B
     }
     let run = tower::service_fn(move |request: tonic::Request<Bytes>| {
         let (metadata, _, request) = request.into_parts();
-        let request = key::from_header(method, &metadata.into_headers(), request);
-        ready(request.and_then(|request| Ok(tonic::Response::new(admitted.take().ok_or_else(begun)?.run(request)))))
+        ready(key::from_header(method, &metadata.into_headers(), request).and_then(|request| {
+            let call = admitted.take().ok_or_else(begun)?;
+            unknown_fields::refuse(method, &request, call.admitted.ticket())?;
+            Ok(tonic::Response::new(call.run(request)))
+        }))
     });
     // On the wire, a single answer is a stream with one message. This returns as soon as the request is read.
     match timeout(READ_WITHIN, grpc.server_streaming(run, request)).await {

@@ -73,6 +73,8 @@ impl Import {
             let Open { in_flight: unseen, expired, .. } = Open::read(&node, began_s).await?;
             let page = v1::ImportHistoryRequest { node_id, ..Default::default() };
             let mut copy = Copy { node: &node, key, page, began_s, unseen, expired, skipped: Vec::new() };
+            // Before the invoices, so that those include each payment to an offer that is disabled by now.
+            let offers = lnd.payable_offers().await?;
             let invoices = copy.list::<lnrpc::Invoice>(&lnd).await?;
             copy.cancel_deleted().await?;
             let payments = copy.list::<lnrpc::Payment>(&lnd).await?;
@@ -81,7 +83,7 @@ impl Import {
             copy.send().await?;
             let deleted = copy.unseen.into_keys().map(|(_, hash)| hash).collect();
             let open = Open::read(&node, began_s).await?;
-            Ok(Report { invoices, payments, open, deleted, skipped: copy.skipped }.text(self.json))
+            Ok(Report { invoices, payments, open, offers, deleted, skipped: copy.skipped }.text(self.json))
         })
     }
 }
@@ -125,8 +127,16 @@ impl Copy<'_> {
         let mut records = Vec::new();
         let mut stored = 0;
         for mut entry in entries {
-            entry.expire(self.began_s);
             let index = entry.index();
+            if let Some(state) = entry.unknown_state() {
+                let why = format!(
+                    "number {index} of LND's {} has the unknown state {state}, so it may be paid or not: upgrade Holdfast, \
+                     or wait until it has ended; nothing has changed",
+                    T::NAME
+                );
+                return Err((Exit::Data, why));
+            }
+            entry.expire(self.began_s);
             let hash = entry.head().payment_hash;
             self.expired.remove(&hash);
             match entry.into_records(&self.key) {

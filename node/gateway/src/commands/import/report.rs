@@ -84,6 +84,8 @@ pub struct Report {
     pub invoices: u64,
     pub payments: u64,
     pub open: Open,
+    /// The hashes of LND's BOLT 12 offers that can still be paid.
+    pub offers: Vec<String>,
     /// The hashes in flight that LND no longer has.
     pub deleted: Vec<String>,
     pub skipped: Vec<Skipped>,
@@ -91,7 +93,7 @@ pub struct Report {
 
 impl Report {
     pub fn text(&self, as_json: bool) -> String {
-        let Self { invoices, payments, open, deleted, skipped } = self;
+        let Self { invoices, payments, open, offers, deleted, skipped } = self;
         let [sent, held] = [PaymentDirection::Outbound, PaymentDirection::Inbound].map(|it| open.hashes(it));
         if as_json {
             let report = json!({
@@ -101,6 +103,7 @@ impl Report {
                 "held_invoices": held,
                 "payable_invoices": open.payable.len(),
                 "payable_invoice_hashes": open.payable,
+                "payable_offer_hashes": offers,
                 "deleted_in_flight": deleted,
                 "skipped": skipped,
             });
@@ -110,14 +113,25 @@ impl Report {
             let named = hashes.iter().take(MOST_NAMED).map(|hash| format!("  {hash}\n"));
             [format!("{what}: {}\n", hashes.len())].into_iter().chain(named).collect::<String>()
         };
-        let advice = if !deleted.is_empty() {
-            list("of these, deleted at LND", deleted.iter().collect())
-                + "if you know that one has failed, add --failed HASH"
-        } else if open.in_flight.is_empty() && open.payable.is_empty() {
-            "nothing is open at LND: if your software has stopped using it, switch now".to_owned()
-        } else {
-            "these end at LND: run this command again when they have".to_owned()
-        };
+        let mut advice = Vec::new();
+        if !deleted.is_empty() {
+            advice.push(
+                list("of these, deleted at LND", deleted.iter().collect())
+                    + "if you know that one has failed, add --failed HASH",
+            );
+        } else if !open.in_flight.is_empty() || !open.payable.is_empty() {
+            advice.push("these end at LND: run this command again when they have".to_owned());
+        }
+        if !offers.is_empty() {
+            advice.push(
+                list("offers that can still be paid", offers.iter().collect())
+                    + "give their payers new ones, run `lncli disableoffer HASH` for each, and run this command again",
+            );
+        }
+        if advice.is_empty() {
+            advice.push("nothing is open at LND: if your software has stopped using it, switch now".to_owned());
+        }
+        let advice = advice.join("\n");
         let line = |Skipped { list, index, hash, reason }: &Skipped| {
             format!("skipped number {index} of the {list}, with the hash {}: {reason}\n", printable(hash))
         };
@@ -128,5 +142,30 @@ impl Report {
             list("payments in flight", sent),
             list("invoices with a held payment", held)
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_offer_keeps_lnd_open() {
+        let report = |offers| Report {
+            invoices: 0,
+            payments: 0,
+            open: Open::default(),
+            offers,
+            deleted: vec![],
+            skipped: vec![],
+        };
+        assert!(report(vec![]).text(false).contains("nothing is open"));
+        let with_offer = report(vec!["ab12".into()]);
+        let said = with_offer.text(false);
+        assert!(
+            said.contains("offers that can still be paid: 1\n  ab12\n") && !said.contains("nothing is open"),
+            "{said}"
+        );
+        assert!(with_offer.text(true).contains("ab12"));
     }
 }

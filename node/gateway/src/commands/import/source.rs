@@ -9,6 +9,7 @@ use holdfast_ops::{connect, exit::Exit};
 use holdfast_proto::encoded::Raw;
 use hyper::{Uri, body::Bytes, http::uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
+use lightning::offers::offer::Offer;
 use prost::Message;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, SignatureScheme,
@@ -18,7 +19,7 @@ use rustls::{
 };
 use tokio_rustls::TlsConnector;
 use tonic::{
-    Request, Status,
+    Code, Request, Status,
     client::Grpc,
     metadata::AsciiMetadataValue,
     transport::{Channel, Endpoint},
@@ -27,7 +28,10 @@ use tower::{BoxError, service_fn};
 use zeroize::Zeroizing;
 
 use super::Failure;
-use crate::lnd::{imported::Listed, proto::lnrpc};
+use crate::lnd::{
+    imported::Listed,
+    proto::{invoicesrpc, lnrpc},
+};
 
 const PAGE: u64 = 1000;
 /// LND's own limit. A payment can have hundreds of failed attempts.
@@ -77,23 +81,50 @@ impl Lnd {
         }
     }
 
+    /// Returns the hashes of the BOLT 12 offers for which LND still takes payments.
+    pub async fn payable_offers(&self) -> Result<Vec<String>, Failure> {
+        let mut hashes = Vec::new();
+        let mut request = invoicesrpc::ListOffersRequest::default();
+        loop {
+            let page: invoicesrpc::ListOffersResponse =
+                match self.ask("/invoicesrpc.Invoices/ListOffers", request).await {
+                    // LND is older than 0.22, or runs without offers.
+                    Err(status) if matches!(status.code(), Code::Unimplemented | Code::FailedPrecondition) => break,
+                    page => page.map_err(of_lnd)?,
+                };
+            hashes.extend(page.offers.iter().filter(|it| is_payable(it)).map(|it| hex::encode(&it.offer_hash)));
+            if page.last_index_offset <= request.index_offset {
+                break;
+            }
+            request.index_offset = page.last_index_offset;
+        }
+        Ok(hashes)
+    }
+
     async fn call<A: Message + Default>(&self, path: &'static str, request: impl Message) -> Result<A, Failure> {
+        self.ask(path, request).await.map_err(of_lnd)
+    }
+
+    async fn ask<A: Message + Default>(&self, path: &'static str, request: impl Message) -> Result<A, Status> {
         let mut request = Request::new(Bytes::from(request.encode_to_vec()));
         if let Some(macaroon) = &self.macaroon {
             request.metadata_mut().insert("macaroon", macaroon.clone());
         }
         let mut grpc = Grpc::new(self.channel.clone()).max_decoding_message_size(LARGEST_ANSWER);
-        let answer = async {
-            grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
-            let answer = grpc.unary(request, PathAndQuery::from_static(path), Raw).await?;
-            A::decode(answer.into_inner()).map_err(|error| Status::internal(error.to_string()))
-        };
-        answer.await.map_err(|status| {
-            let remedy =
-                "check that it runs and is unlocked, that --address is for gRPC, and that --macaroon is its own";
-            (Exit::Unavailable, format!("LND: {}: {remedy}; nothing has changed", printable(status.message())))
-        })
+        grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
+        let answer = grpc.unary(request, PathAndQuery::from_static(path), Raw).await?;
+        A::decode(answer.into_inner()).map_err(|error| Status::internal(error.to_string()))
     }
+}
+
+fn of_lnd(status: Status) -> Failure {
+    let remedy = "check that it runs and is unlocked, that --address is for gRPC, and that --macaroon is its own";
+    (Exit::Unavailable, format!("LND: {}: {remedy}; nothing has changed", printable(status.message())))
+}
+
+/// An offer that we cannot read counts as payable.
+fn is_payable(listed: &invoicesrpc::Offer) -> bool {
+    !listed.disabled && !listed.offer.parse::<Offer>().is_ok_and(|offer| offer.is_expired())
 }
 
 /// An entry of a list that can be read from LND.
