@@ -70,6 +70,7 @@ fn each_failure_has_its_own_message_and_a_running_signer_continues() {
 fn refused_logins_end_with_77_and_lock_nothing() {
     let node = Node::start();
     node.a_spent_secret_id_is_tried_once();
+    node.a_role_for_another_network_is_named();
     node.other_logins_are_refused();
     node.a_refused_init_leaves_nothing();
 }
@@ -168,11 +169,23 @@ impl Node {
         self.starts();
     }
 
+    fn a_role_for_another_network_is_named(&self) {
+        for setting in ["token_bound_cidrs", "secret_id_bound_cidrs"] {
+            let bind =
+                |network: &str| self.vault.root("POST", "auth/approle/role/signer", json!({ setting: [network] }));
+            bind("192.0.2.0/24").unwrap();
+            self.site.refuses(&RUN, REFUSED, setting);
+            bind("0.0.0.0/0").unwrap();
+        }
+        // The signer would hold the refused one back for an hour.
+        self.vault.new_secret_id(0).unwrap();
+    }
+
     fn other_logins_are_refused(&self) {
         configure(&self.site, &settings(&self.vault, Login::Token));
         let token = fs::read_to_string(self.vault.folder().join("token")).unwrap();
         self.vault.root("POST", "auth/token/revoke", json!({"token": token.trim()})).unwrap();
-        let output = self.site.fails(&RUN, REFUSED, "has expired or is revoked");
+        let output = self.site.fails(&RUN, UNAVAILABLE, "has expired or is revoked");
         assert!(!stderr(&output).contains(token.trim()));
 
         let certificate = settings(&self.vault, Login::Certificate);

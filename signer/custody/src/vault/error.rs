@@ -11,10 +11,15 @@ use super::session::Answer;
 
 /// The error of a failed login.
 pub fn of_login(login: &VaultLogin, answer: &Answer) -> CustodyError {
-    classify(answer, |_| match (login, answer.status) {
+    let error = classify(answer, |said| match (login, answer.status) {
+        (VaultLogin::AppRole { .. }, StatusCode::BAD_REQUEST) if said.contains("CIDR") => {
+            "Vault refuses the login from this address: add the address that Vault sees to the role's \
+             secret_id_bound_cidrs, or create a secret id whose cidr_list has it"
+                .into()
+        }
         (VaultLogin::AppRole { secret_id_file, .. }, StatusCode::BAD_REQUEST) => format!(
             "Vault refuses the secret id in {}: it is spent, expired or revoked, or `role_id` is wrong. Create one with \
-             unlimited uses",
+             unlimited uses, and save it without quotes",
             secret_id_file.display()
         ),
         (
@@ -27,21 +32,34 @@ pub fn of_login(login: &VaultLogin, answer: &Answer) -> CustodyError {
         (VaultLogin::AppRole { .. }, _) => "Vault denies the login: check `login.mount` and `namespace`, and whether \
              failed logins have locked the role (vault read sys/locked-users)"
             .into(),
-        _ => "Vault denies the login: check `login.mount` and `namespace`".into(),
-    })
+        _ => "Vault denies the login: check `login.mount` and `namespace`, and the role's token_bound_cidrs".into(),
+    });
+    // A lock ends by itself, and further logins do not prolong it.
+    let may_be_locked = matches!(login, VaultLogin::AppRole { .. }) && answer.status == StatusCode::FORBIDDEN;
+    if may_be_locked { for_now(error) } else { error }
 }
 
 /// The error of a failed request to `path` of the Transit engine.
 pub fn of_transit(config: &VaultCustody, path: &str, answer: &Answer) -> CustodyError {
     let VaultCustody { mount, key, .. } = config;
-    classify(answer, |said| match answer.status {
-        StatusCode::FORBIDDEN if said.contains("invalid token") => match &config.login {
-            VaultLogin::Token { token_file } => {
-                format!("the token in {} has expired or is revoked: replace it", token_file.display())
+    let error = classify(answer, |said| match answer.status {
+        StatusCode::FORBIDDEN => {
+            let ended = match &config.login {
+                VaultLogin::Token { token_file } => format!(
+                    "the token in {} has expired or is revoked: replace it, or wait for Vault Agent",
+                    token_file.display()
+                ),
+                _ => "the token of the login has ended too early: raise the role's token_ttl and token_num_uses".into(),
+            };
+            if said.contains("invalid token") {
+                return ended;
             }
-            _ => "the token of the login has ended too early: raise the role's token_ttl and token_num_uses".into(),
-        },
-        StatusCode::FORBIDDEN => format!("Vault's policy does not allow this: give the login \"update\" on {path}"),
+            // OpenBao has this one answer for all three causes, and Vault for the first two.
+            format!(
+                "Vault's policy does not allow this: give the login \"update\" on {path}. If it has that, either the \
+                 role's token_bound_cidrs lack the address that Vault sees, or {ended}"
+            )
+        }
         StatusCode::NOT_FOUND => format!("Vault has no Transit engine at {mount}: check `mount` and `namespace`"),
         _ if said.contains("too old") => format!(
             "the version of key {key} that sealed the seed is retired or trimmed: lower the key's \
@@ -56,7 +74,18 @@ pub fn of_transit(config: &VaultCustody, path: &str, answer: &Answer) -> Custody
              or changed the file"
         ),
         _ => format!("Vault refuses {path}: the key must be for encryption, such as aes256-gcm96, and not derived"),
-    })
+    });
+    // After a boot or an outage, Vault Agent may need minutes to replace an expired token. Tokens have no lockout.
+    let may_be_replaced = matches!(config.login, VaultLogin::Token { .. }) && answer.status == StatusCode::FORBIDDEN;
+    if may_be_replaced { for_now(error) } else { error }
+}
+
+/// Turns a refusal into an error after which the signer is started again.
+fn for_now(error: CustodyError) -> CustodyError {
+    match error {
+        CustodyError::Wrong(why) => CustodyError::Unavailable(format!("refuses for now: {why}")),
+        other => other,
+    }
 }
 
 /// Tells an answer that may pass from a refusal. `advise` explains a refusal, and gets Vault's own words.
@@ -80,7 +109,7 @@ fn classify(answer: &Answer, advise: impl FnOnce(&str) -> String) -> CustodyErro
 
 #[cfg(test)]
 mod tests {
-    use serde_json::Value;
+    use serde_json::{Value, json};
 
     use super::*;
 
@@ -92,5 +121,29 @@ mod tests {
         };
         assert!([307, 408, 412, 429, 473, 500, 502, 503].into_iter().all(may_pass));
         assert!(![400, 401, 403, 404].into_iter().any(may_pass));
+    }
+
+    fn config(login: &str) -> VaultCustody {
+        toml::from_str(&format!("addresses = ['https://one']\nkey = 'k'\nlogin = {{ {login} }}")).unwrap()
+    }
+
+    fn answer(status: StatusCode, said: &str) -> Answer {
+        Answer { status, body: json!({ "errors": [said] }) }
+    }
+
+    const APPROLE: &str = "method = 'approle', role_id = 'r', secret_id_file = 's'";
+
+    #[test]
+    fn a_denied_token_file_and_a_locked_role_are_tried_again() {
+        let from_file = config("method = 'token', token_file = 't'");
+        for said in ["permission denied", "permission denied, invalid token"] {
+            let denied = answer(StatusCode::FORBIDDEN, said);
+            let error = of_transit(&from_file, "transit/decrypt/k", &denied);
+            assert!(matches!(&error, CustodyError::Unavailable(why) if why.contains("has expired")), "{error}");
+            assert!(matches!(of_transit(&config(APPROLE), "transit/decrypt/k", &denied), CustodyError::Wrong(_)));
+            assert!(matches!(of_login(&config(APPROLE).login, &denied), CustodyError::Unavailable(_)));
+        }
+        let no_engine = answer(StatusCode::NOT_FOUND, "no handler for route");
+        assert!(matches!(of_transit(&from_file, "transit/decrypt/k", &no_engine), CustodyError::Wrong(_)));
     }
 }

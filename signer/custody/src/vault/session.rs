@@ -175,7 +175,7 @@ impl Login {
         let mut tls = trust::tls(true, config.ca_file.as_deref()).map_err(CustodyError::Wrong)?;
         let line = |path: &Path, what| private_file::read_line(path, what).map(|line| line.as_str().trim().to_owned());
         let secret = Zeroizing::new(match &config.login {
-            VaultLogin::Token { token_file } => line(token_file, "token file")?,
+            VaultLogin::Token { token_file } => bare_token(line(token_file, "token file")?, token_file)?,
             VaultLogin::AppRole { secret_id_file, .. } => line(secret_id_file, "secret id file")?,
             VaultLogin::Certificate { certificate_file, key_file, .. } => {
                 let certified = SingleCertAndKey::from(certified_key(&tls, certificate_file, key_file)?);
@@ -185,6 +185,16 @@ impl Login {
         });
         Ok(Self { tls, secret })
     }
+}
+
+/// Refuses a token in quotes, in JSON, or in a line for a shell. Vault's answer would look like one that may pass.
+fn bare_token(line: String, path: &Path) -> Result<String, CustodyError> {
+    if line.starts_with(['"', '\'', '{']) || line.contains("TOKEN=") {
+        let why =
+            format!("token file {} has more than the token: save it without quotes, JSON or a name", path.display());
+        return Err(CustodyError::Wrong(why));
+    }
+    Ok(line)
 }
 
 fn certified_key(tls: &ClientConfig, certificate_file: &Path, key_file: &Path) -> Result<CertifiedKey, CustodyError> {
@@ -222,6 +232,15 @@ mod tests {
             assert_eq!(request.uri(), "https://a:8200/v1/b/c");
             assert_eq!(request.headers()["x-vault-namespace"], "team/a");
             assert_eq!(request.headers().get("x-vault-token").map(|token| token.to_str().unwrap()), token);
+        }
+    }
+
+    #[test]
+    fn a_token_with_more_around_it_is_refused_and_not_shown() {
+        let read = |line: &str| bare_token(line.into(), Path::new("t"));
+        assert_eq!(read("hvs.Ab-1_"), Ok("hvs.Ab-1_".into()));
+        for line in [r#""hvs.1""#, "'hvs.1'", r#"{"token":"hvs.1"}"#, "export VAULT_TOKEN=hvs.1"] {
+            assert!(matches!(read(line), Err(CustodyError::Wrong(why)) if !why.contains("hvs")), "{line}");
         }
     }
 }
