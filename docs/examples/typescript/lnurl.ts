@@ -16,7 +16,9 @@ const recent: number[] = [];
 
 async function answer(request: IncomingMessage): Promise<object> {
   const url = new URL(request.url ?? "", `https://${domain}`);
-  const [, name = "", isCallback] = /^\/\.well-known\/lnurlp\/([a-z0-9._-]+)(\/invoice)?$/.exec(url.pathname) ?? [];
+  // A phone's keyboard begins the name with a capital, and some wallets pass it on as it was typed.
+  const path = url.pathname.toLowerCase();
+  const [, name = "", isCallback] = /^\/\.well-known\/lnurlp\/([a-z0-9._-]+)(\/invoice)?$/.exec(path) ?? [];
   const [owner] = select("SELECT customer FROM names WHERE name = ?", name);
   if (!owner) throw new HttpError(404, "nobody has this address");
   // Wallets compare the invoice's description hash with the hash of exactly this string.
@@ -25,7 +27,7 @@ async function answer(request: IncomingMessage): Promise<object> {
     ["text/identifier", `${name}@${domain}`],
   ]);
   if (!isCallback) {
-    const callback = `https://${domain}${url.pathname}/invoice`;
+    const callback = `https://${domain}${path}/invoice`;
     return { tag: "payRequest", callback, minSendable: MIN_MSAT, maxSendable: MAX_MSAT, metadata };
   }
   const amount_msat = url.searchParams.get("amount") ?? "";

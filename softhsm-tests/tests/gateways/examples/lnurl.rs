@@ -42,6 +42,7 @@ async fn two_lnurl_libraries_pay_the_right_customer_once() -> Result<()> {
         let (found, answer) = get(path).await?;
         assert_eq!((found, &answer["status"]), (status, &json!("ERROR")), "{path}");
     }
+    assert_eq!(get("Ann").await?, get("ann").await?);
     let origin = format!("http://{}", server.port.address());
     let mut invoices = Vec::new();
     for (library, name, sat) in [("lightning-tools", "ann", "21000"), ("lnurl-pay", "ben.b", "34000")] {
