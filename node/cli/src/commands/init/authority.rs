@@ -79,7 +79,7 @@ impl<'a> Authority<'a> {
         let wants = |one| what.contains(&one);
         let Description { database, guard, signer, .. } = self.description;
         if !wants(Rotation::Authority) && days_left(&self.folder.join("ca.pem"))?.is_none() {
-            return Err(Failure::new(Exit::Config, format!("the authority in {} has expired", self.folder.display()))
+            return Err(Failure::new(Exit::Config, format!("the CA in {} has expired", self.folder.display()))
                 .hint("run this again with `--rotate authority`, and install every folder"));
         } else if wants(Rotation::Passwords) && database.is_none() && guard.is_none() {
             return Err(Failure::new(
@@ -95,7 +95,7 @@ impl<'a> Authority<'a> {
                 Exit::Usage,
                 "init has made no certificate for clients, because there are no `gateways`",
             )
-            .hint("add them to the description, or leave out `--rotate gateway`"));
+            .hint("add them to machines.toml, or leave out `--rotate gateway`"));
         }
         if wants(Rotation::Authority) {
             self.note("authority")?;
@@ -151,11 +151,11 @@ impl<'a> Authority<'a> {
     pub fn advice(&self) -> Result<Option<String>, Failure> {
         let again = "install every folder, and then run init with `--rotate authority`";
         Ok(match days_left(&self.folder.join("ca.pem"))?.unwrap_or(0) {
-            _ if self.has("next/ca.pem") => Some(format!("step 1 of 3, the new authority is trusted: {again}")),
+            _ if self.has("next/ca.pem") => Some(format!("step 1 of 3, the new CA is trusted: {again}")),
             _ if self.has("previous/ca.pem") => {
-                Some(format!("step 2 of 3, the new authority issues: repeat each `holdfast pki issue`, {again}"))
+                Some(format!("step 2 of 3, the new CA issues: repeat each `holdfast pki issue`, {again}"))
             }
-            days @ ..730 => Some(format!("the authority expires in {days} days: {again}")),
+            days @ ..730 => Some(format!("the CA expires in {days} days: {again}")),
             _ => None,
         })
     }
@@ -265,7 +265,7 @@ impl<'a> Authority<'a> {
             Failure::new(Exit::NoInput, format!("{} is missing or empty, but this node has had one", file.display()))
         };
         if !self.has("ca.pem") && entries(out)?.iter().any(|folder| folder.join("install/known").exists()) {
-            return Err(lost("ca.pem").hint("put the authority's files back, or pass another --out for a new node"));
+            return Err(lost("ca.pem").hint("put the CA's files back, or pass another --out for a new node"));
         }
         for host in self.description.installed_on("signer") {
             let copy = out.join(host).join("signer/custody-file-passphrase");

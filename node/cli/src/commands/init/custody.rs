@@ -28,7 +28,7 @@ impl Description {
             None | Some(CustodyConfig::File(_)) => vec![],
             Some(CustodyConfig::Pkcs11(token)) => vec![
                 format!(
-                    "prepare the token {}, with the PIN in {}: docs/how-to/custody/pkcs11.md",
+                    "prepare the PKCS#11 token {}, with the PIN in {}: docs/how-to/custody/pkcs11.md",
                     token.token,
                     token.pin_file.display()
                 ),
@@ -62,7 +62,7 @@ impl Description {
             None | Some(CustodyConfig::File(_)) => vec![copy_seed],
             Some(CustodyConfig::Pkcs11(token)) => vec![
                 format!(
-                    "connect the token of {first}, or a clone that has its keys, with the PIN in {}",
+                    "connect the PKCS#11 token of {first}, or a clone that has its keys, with the PIN in {}",
                     token.pin_file.display()
                 ),
                 copy_seed,
@@ -77,7 +77,7 @@ impl Description {
     pub fn before_moving(&self, host: &str, old: &str) -> Vec<String> {
         let access = match self.custody(host).ok().flatten() {
             Some(CustodyConfig::Pkcs11(token)) => {
-                format!("prepare the token {}, with the PIN in {}", token.token, token.pin_file.display())
+                format!("prepare the PKCS#11 token {}, with the PIN in {}", token.token, token.pin_file.display())
             }
             Some(CustodyConfig::Vault(vault)) => format!("{}; {}", vault_login(&vault), vault_sealing(&vault)),
             _ => "give the machine access to the new one".into(),
@@ -85,14 +85,12 @@ impl Description {
         vec![
             format!(
                 "the custody has changed, so the seed must move: {access}, and keep the old custody. A node key that was born \
-                 in a token cannot move"
+                 in a PKCS#11 token cannot move"
             ),
             format!(
                 "without install.sh, move it with `holdfast-signer rewrap --in-place --from {old}.toml --to signer.toml`"
             ),
-            format!(
-                "once the seed has moved, or if this signer has no keys yet, delete signer.old-* from {host}'s folder"
-            ),
+            format!("once the seed has moved, delete signer.old-* from {host}'s folder"),
         ]
     }
 

@@ -42,8 +42,7 @@ pub fn check_files(description: &Description) -> Result<(), Failure> {
     };
     let checked = description.tables().into_iter().try_for_each(|(_, keys)| visit_files(&mut keys.clone(), &mut check));
     checked.map_err(|failure| {
-        failure
-            .hint("init copies the files that the description names: put this one there, or list it in machine_files")
+        failure.hint("init copies the files that machines.toml names: put this one there, or list it in machine_files")
     })
 }
 

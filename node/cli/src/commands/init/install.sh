@@ -16,9 +16,9 @@ usage: install.sh [OPTIONS]
   --dry-run       only show what would change
   --allow-weaker  also make changes that may weaken a protection
   --restart       also restart services whose settings are the same, which ends their open connections,
-                  and accept a folder that skips a step of the authority's rotation
+                  and accept a folder that skips a step of the CA's rotation
   --no-keys       only configure a signer, so that you can qualify a token, or import or recover a seed
-  --move-seed     move a signer's seed to the custody that the description now names
+  --move-seed     move a signer's seed to the custody that machines.toml now names
   --only-database only set up this machine's Postgres, because its programs need the whole cluster
 END
 }
@@ -162,7 +162,7 @@ start() { # start <program>
       record "/etc/holdfast/$1.toml"
       systemctl restart "holdfast-$1" || true
     fi
-    die "holdfast-$1 does not start: correct the description or your edits, and run holdfast init and this script again"
+    die "holdfast-$1 does not start: correct machines.toml or your edits, and run holdfast init and this script again"
   fi
   (umask 077 && fingerprint "$1" >"$started")
   echo "holdfast-$1 is running"

@@ -116,7 +116,7 @@ impl Init {
             Some(text) => config::parse(text, &out, &[]).map_err(|why| Failure::new(Exit::Usage, why))?,
             None if !has_description => {
                 return Err(Failure::new(Exit::Usage, format!("there is no {}", own.display()))
-                    .hint("pass a description, or --network for a node on this machine: see --help"));
+                    .hint("pass a machines.toml, or --network for a node on this machine: see --help"));
             }
             None => load(self.description.as_deref().unwrap_or(&own))?,
         };
@@ -186,13 +186,16 @@ impl Init {
         }
         let uncapped = Vec::from_iter(description.uncapped());
         if !uncapped.is_empty() {
-            notes.push(format!("these operators may order payments without a cap: {}", uncapped.join(", ")));
+            notes.push(format!(
+                "these operators may order payments without a daily order limit: {}",
+                uncapped.join(", ")
+            ));
         }
         notes.extend(mistakes.iter().chain(&rights).chain(&warnings).map(|doubt| format!("warning: {doubt}")));
         notes.extend(authority.gateway_warning());
         if description.alertmanagers.is_empty() && description.kubernetes.is_none() {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
-            notes.push(format!("alerts reach nobody until the description has {monitor}`alertmanagers`"));
+            notes.push(format!("alerts reach nobody until machines.toml has {monitor}`alertmanagers`"));
         }
         notes.extend(review.advice());
         Ok(steps::output(&description, &self.out, &steps, &notes))
@@ -205,7 +208,7 @@ fn must_state_rights(description: &Description, file: &Path) -> Result<(), Failu
         return Ok(());
     }
     let why =
-        "the description names no roles, and guessed ones could lock out operators, or stop its gateways from paying";
+        "machines.toml names no roles, and guessed ones could lock out operators, or stop its gateways from paying";
     Err(Failure::new(Exit::Config, why).hint(format!(
         "set these keys in {}, and run init again:\n{}",
         file.display(),
@@ -216,7 +219,7 @@ fn must_state_rights(description: &Description, file: &Path) -> Result<(), Failu
 fn load(file: &Path) -> Result<Description, Failure> {
     config::load_with(file, &[]).map_err(|error| {
         let exit = if matches!(error, ConfigError::Read { .. }) { Exit::NoInput } else { Exit::Config };
-        Failure::new(exit, error.to_string()).hint("`holdfast init --example` prints a description")
+        Failure::new(exit, error.to_string()).hint("`holdfast init --example` prints a machines.toml")
     })
 }
 
@@ -227,6 +230,6 @@ fn first_bound_sat(out: &Path) -> Result<Option<u64>, Failure> {
     }
     disk::read(&file)?.trim().parse().map(Some).map_err(|_| {
         Failure::new(Exit::Data, format!("{} does not hold a number", file.display()))
-            .hint("write the node's loss bound into it, in satoshi")
+            .hint("write the node's daily loss limit into it, in satoshi")
     })
 }

@@ -47,8 +47,8 @@ impl Description {
         };
         if self.signers.iter().any(lacks_cap) {
             all.push(
-                "the gateways may order payments without a cap, so a thief on their machines can take everything: set a \
-                 cap such as `gateway = 5000000` in [signer.daily_orders_sat]. To accept that risk, set \
+                "the gateways may order payments without a daily order limit, so a thief on their machines can take \
+                 everything: set one such as `gateway = 5000000` in [signer.daily_orders_sat]. To accept that risk, set \
                  signer.daily_orders_sat.gateway to \"unlimited\""
                     .into(),
             );

@@ -13,7 +13,7 @@ use crate::output::Output;
 pub struct Step {
     pub host: String,
     pub packages: Vec<&'static str>,
-    /// The name of the signer's old settings, if its seed must move to another custody.
+    /// The name of the signer's old settings, if its custody has changed. A seed that exists must then move.
     pub moves_from: Option<String>,
 }
 
@@ -22,12 +22,12 @@ impl Step {
         self.packages.contains(&DATABASE_PACKAGE)
     }
 
-    fn commands(&self, all: &[Self]) -> [String; 2] {
+    fn commands(&self, all: &[Self], moves: bool) -> [String; 2] {
         let packages: Vec<_> = self.packages.iter().map(|name| format!("./{name}_*.deb")).collect();
         let has_programs = all.iter().any(|other| other.host == self.host && !other.is_database());
         let install = if self.is_database() && has_programs {
             "sudo ./install.sh --only-database"
-        } else if self.moves_from.is_some() {
+        } else if moves {
             "sudo ./install.sh --move-seed"
         } else if self.is_operator() {
             "./install.sh"
@@ -46,8 +46,6 @@ impl Step {
         };
         if self.is_database() {
             vec![]
-        } else if let Some(old) = &self.moves_from {
-            description.before_moving(&self.host, old)
         } else if self.host == *first {
             description.before_creating_keys(first)
         } else if description.signers.contains(&self.host) {
@@ -57,6 +55,30 @@ impl Step {
         } else {
             vec![]
         }
+    }
+
+    /// Lists what to do before the last command, and says whether that command moves the seed. After a change of custody,
+    /// this has the steps both for a signer with keys and for one without, because only its machine knows which it is.
+    fn instructions(&self, description: &Description, folder: &Path) -> (Vec<String>, bool) {
+        let mut for_new = self.preparations(description);
+        let Some(old) = &self.moves_from else { return (for_new, false) };
+        let delete = format!("delete signer.old-* from {}'s folder", self.host);
+        if self.looks_new(folder) {
+            for_new.push(format!(
+                "{delete}. But if this signer has keys already, keep them, and pass --move-seed instead"
+            ));
+            return (for_new, false);
+        }
+        let mut lines = description.before_moving(&self.host, old);
+        lines.push(format!("if this signer has no keys yet, nothing moves: {delete}, and leave out --move-seed"));
+        lines.extend(for_new.iter().map(|what| format!("without keys yet, {what}")));
+        (lines, true)
+    }
+
+    /// Whether this is the machine on which `init` runs, and `install.sh` has left no trace of a signer on it.
+    fn looks_new(&self, folder: &Path) -> bool {
+        let traces = [folder.join("localhost/pins.toml"), "/etc/holdfast/signer.toml".into()];
+        self.host == "localhost" && traces.iter().all(|trace| matches!(trace.try_exists(), Ok(false)))
     }
 
     fn is_operator(&self) -> bool {
@@ -91,9 +113,9 @@ pub fn output(description: &Description, folder: &Path, steps: &[Step], notes: &
     let indent = if is_here { "" } else { "    " };
     let mut machines = Vec::new();
     for step in steps {
-        let commands = step.commands(steps);
-        let preparations = step.preparations(description);
-        let when = if step.moves_from.is_some() { "" } else { "the first time, " };
+        let (preparations, moves) = step.instructions(description, folder);
+        let commands = step.commands(steps, moves);
+        let when = if moves { "" } else { "the first time, " };
         let once: String = preparations.iter().flat_map(|what| [indent, when, what.as_str(), "\n"]).collect();
         let [packages, install] = &commands;
         text += &if is_here {
@@ -105,7 +127,7 @@ pub fn output(description: &Description, folder: &Path, steps: &[Step], notes: &
         };
         machines.push(json!({ "folder": folder.join(&step.host), "commands": commands, "preparations": preparations }));
     }
-    text += &format!("keep {out} secret and offline afterwards: its authority can admit anybody to this node\n");
+    text += &format!("keep {out} secret and offline afterwards: its CA can admit anybody to this node\n");
     text.extend(notes.iter().flat_map(|note| [note.as_str(), "\n"]));
     Output::ok(json!({ "machines": machines, "notes": notes }), text)
 }

@@ -141,9 +141,9 @@ fn only_admins_and_capped_gateways_may_spend() {
 #[test]
 fn a_gateway_without_a_cap_or_an_unknown_name_stops_a_new_node_and_warns_an_older_one() {
     for (more, says) in [
-        ("[node.operators.roles]\ngateway = 'admin'", "set a cap"),
-        ("[node.operators.roles]\ngateway = 'spend'", "set a cap"),
-        ("[machine.localhost.signer]\napprovers = ['gateway']", "set a cap"),
+        ("[node.operators.roles]\ngateway = 'admin'", "set one such as"),
+        ("[node.operators.roles]\ngateway = 'spend'", "set one such as"),
+        ("[machine.localhost.signer]\napprovers = ['gateway']", "set one such as"),
         ("[signer.daily_orders_sat]\ngatway = 5", "names `gatway`"),
         ("[signer]\noperators = ['amdin']", "names `amdin`"),
         ("[signer]\napprovers = ['Admin']", "names `Admin`"),
@@ -171,8 +171,8 @@ fn the_summary_names_what_comes_on_top_of_the_bound_and_each_operator_without_a_
     let top = "gateways = ['localhost']\noperators = ['ann', 'ben', 'payroll']";
     let signer = "rules.max_daily_loss_sat = '300'\ndaily_orders_sat = { gateway = 'unlimited', payroll = 5 }";
     let said = init(&folder, &format!("{top}\n{ONE_MACHINE}\n[signer]\n{signer}")).unwrap().text;
-    assert!(said.contains("bound is 300sat") && said.contains("come on top"), "{said}");
-    assert!(said.contains("without a cap: ann, ben, gateway\n") && !said.contains("warning"), "{said}");
+    assert!(said.contains("daily loss limit is 300sat") && said.contains("come on top"), "{said}");
+    assert!(said.contains("without a daily order limit: ann, ben, gateway\n") && !said.contains("warning"), "{said}");
     assert_eq!(settings(&folder, "localhost/signer.toml")["daily_orders_sat"], json!({ "payroll": 5 }));
 }
 
@@ -183,7 +183,7 @@ fn a_node_without_a_first_bound_leaves_places_and_repayments_to_the_signer() {
     let rules = || settings(&folder, "localhost/signer.toml")["rules"].clone();
     let said = init(&folder, &description).unwrap().text;
     assert!(said.contains("11500000sat at a time, and 111500000sat in a day"), "{said}");
-    assert!(said.contains("is 300472007sat: the bound, 275472000sat to close 32 "), "{said}");
+    assert!(said.contains("is 300472007sat: the daily loss limit, 275472000sat to close 32 "), "{said}");
     assert!(said.contains("an estimate, which assumes a working defence on chain"), "{said}");
 
     // As version 0.5 has left the folder.

@@ -18,7 +18,7 @@ pub fn notes(settings: &Table) -> Vec<String> {
     let Some(bound_sat) = rule("max_daily_loss_sat") else { return vec![] };
     let allowance_sat = shares::of(bound_sat, shares::ALLOWANCE);
     let bound = format!(
-        "the loss bound is {bound_sat}sat a day, and lets the node pay {allowance_sat}sat a day without an order"
+        "the daily loss limit is {bound_sat}sat, and lets the node pay {allowance_sat}sat a day without an order"
     );
 
     let fees_sat = [
@@ -38,9 +38,9 @@ pub fn notes(settings: &Table) -> Vec<String> {
     let closes_sat = Prices::at(rate.unwrap_or(DEFENDED_SAT_PER_VB)).places_sat(places, fee_sat);
     let sat = bound_sat.saturating_add(closes_sat).saturating_add(caps_sat);
     let worst_day = format!(
-        "the worst day with a hijacked replica is {sat}sat: the bound, {closes_sat}sat to close {places} channels of \
-         peers, and {caps_sat}sat of capped orders. The closes of your other channels and the watchtower's reserve \
-         come on top: `holdfast signer limits show` adds them"
+        "the worst day with a hijacked replica is {sat}sat: the daily loss limit, {closes_sat}sat to close {places} \
+         channels of peers, and {caps_sat}sat of daily order limits. The closes of your other channels and the \
+         watchtower reserve come on top: `holdfast signer limits show` adds them"
     );
     vec![bound, forwards, format!("{worst_day}. This is {ESTIMATE}")]
 }

@@ -98,7 +98,7 @@ refuse_outdated() { # refuse_outdated <installed folder>
   local steps
   steps=$(($(grep -cx authority install/rotations || true) - $(installed_rotations "$1" | grep -cx authority || true)))
   ((steps < 2)) || has_option --restart ||
-    die "this folder is $steps steps of the authority's rotation ahead of $1, so payments can stop until every machine" \
+    die "this folder is $steps steps of the CA's rotation ahead of $1, so payments can stop until every machine" \
       "has its new folder: install each step in turn, or pass --restart to accept that"
 }
 
@@ -114,7 +114,7 @@ review_program() { # review_program <program> <folder>
     if [ -e "$(adopted "$old")" ]; then
       old=$(adopted "$old")
       has_any_of "$(absolute "$(setting "$old" tls.ca)")" "$ca" ||
-        die "$2/$1.toml trusts another authority: adopt the node again, with its own as --authority"
+        die "$2/$1.toml trusts another CA: adopt the node again, with its own as --authority"
     fi
     compare_settings "$1" "$old" "$1.toml"
   fi
@@ -153,7 +153,7 @@ review_pins() { # review_pins <installed file> <this folder's copy from an earli
   if [ -e signer.toml ]; then
     return
   elif [[ ! -e $1 && ! -s $new ]]; then
-    die "this folder needs the node's public keys: copy /etc/holdfast/pins.toml from a signer into it"
+    die "this folder needs the node's pinned keys: copy /etc/holdfast/pins.toml from a signer into it"
   elif [[ -e $1 && -e $new ]] && ! cmp -s "$new" "$1"; then
     weaker+=("$1: other keys")
   fi
@@ -166,10 +166,10 @@ review_authority() { # review_authority <program> <folder>
     (($(stat --format %s "$ca") + 20 > $(stat --dereference --format %s "$2/$ca"))) ||
       die "$2/$ca revokes more certificates than this folder's: run holdfast init again, and use its new folder"
   elif is_ours "$2/$ca"; then
-    is_rotating authority "$2/$1" || weaker+=("$ca: another authority")
+    is_rotating authority "$2/$1" || weaker+=("$ca: another CA")
     for file in "$1"/*-*.pem; do
       is_ours "$2/$file" || has_all_of "$ca" "$2/$ca" || openssl verify -CAfile "$ca" "$2/$file" &>/dev/null ||
-        die "openssl cannot verify your own $2/$file with the new authority: issue it again, or remove it"
+        die "openssl cannot verify your own $2/$file with the new CA: issue it again, or remove it"
     done
   fi
 }

@@ -49,7 +49,7 @@ need_landlock() {
   ((version >= 4)) ||
     die "the signer confines itself with the Landlock of Linux 6.7, which this kernel ($(uname -r)) lacks. Nothing was installed." \
       "Boot a newer one (Debian 12 has it in bookworm-backports), or accept less confinement: pass --allow-old-kernel to" \
-      "holdfast init, which is 'confinement.require = false' in a description's [signer]"
+      "holdfast init, which is 'confinement.require = false' in [signer] of machines.toml"
 }
 
 changes_passphrase() {

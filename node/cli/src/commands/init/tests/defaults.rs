@@ -167,7 +167,9 @@ fn a_change_of_custody_keeps_the_old_settings_and_pin_and_prints_the_move() {
     for _ in 0..2 {
         let said = init(&folder, &with_custody(KMS)).unwrap().text;
         assert_eq!(said.matches("sudo ./install.sh --move-seed").count(), 2, "{said}");
-        assert!(said.contains("--from signer.old-1.toml") && !said.contains("holdfast-signer init"), "{said}");
+        assert!(said.contains("--from signer.old-1.toml"), "{said}");
+        let creating: Vec<_> = said.lines().filter(|line| line.contains("holdfast-signer init")).collect();
+        assert!(matches!(creating[..], [line] if line.contains("without keys yet")), "{said}");
         for signer in ["one", "two"] {
             let old = settings(&folder, &format!("{signer}/signer.old-1.toml"));
             assert_eq!(
@@ -179,6 +181,20 @@ fn a_change_of_custody_keeps_the_old_settings_and_pin_and_prints_the_move() {
     // Nobody knows whether the seed has left the token, so those settings stay too.
     assert!(init(&folder, &with_custody(&KMS.replace("ours", "other"))).unwrap().text.contains("signer.old-2.toml"));
     assert_eq!(settings(&folder, "one/signer.old-1.toml")["custody"]["backend"], "pkcs11");
+}
+
+#[test]
+fn a_change_of_custody_before_the_install_gives_the_steps_for_a_new_signer() {
+    let folder = tempfile::tempdir().unwrap();
+    fs::write(folder.path().join("pin"), "1234").unwrap();
+    init(&folder, ONE_MACHINE).unwrap();
+    let with_token = format!("{ONE_MACHINE}\n[signer.custody]\n{}", TOKEN.replace("/pin", "pin"));
+    let said = init(&folder, &with_token).unwrap().text;
+    assert!(said.contains("--no-keys"), "{said}");
+    assert_eq!(said.contains("install.sh --move-seed"), Path::new("/etc/holdfast/signer.toml").exists(), "{said}");
+
+    fs::write(folder.path().join("out/localhost/pins.toml"), "").unwrap();
+    assert!(init(&folder, &with_token).unwrap().text.contains("install.sh --move-seed"));
 }
 
 #[test]
