@@ -27,6 +27,7 @@ pub use self::failures::bursts;
 use crate::{
     gateway::{Call, Gateway, misuse, status_of},
     leader::ask,
+    tickets::UNSUPPORTED_FIELD,
 };
 
 /// Each answer has a new reading of the leader's clock, which may prove that a call came after the denial.
@@ -72,7 +73,7 @@ impl Call {
         refusal: Option<v1::SubmitRefusal>,
     ) -> Result<v1::SubmitResponse, Status> {
         let of_key = self.key_flaw.clone().map(|reason| v1::SubmitRefusal { rule: FLAWED_KEY.into(), reason });
-        let refusal = refusal.or(of_key);
+        let refusal = refusal.or(of_key).or_else(|| self.ticket.refusal.get().cloned());
         if let Some(refusal) = &refusal {
             // A hijacked replica would use the orders.
             match &mut call {
@@ -86,6 +87,7 @@ impl Call {
                     request.more_payouts.iter_mut().for_each(|payout| payout.order.clear());
                 }
                 Spend::CreateRefund(_) if refusal.rule == FLAWED_KEY => {}
+                Spend::CreateRefund(request) if refusal.rule == UNSUPPORTED_FIELD => request.order.clear(),
                 // The outcome of its key would be a text that is worth more than the limit.
                 Spend::CreateRefund(_) => return Err(refused(refusal.clone())),
             }

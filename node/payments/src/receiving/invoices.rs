@@ -28,7 +28,7 @@ use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
 use zeroize::Zeroizing;
 
 use super::{Receiving, holds::MARGIN_BLOCKS};
-use crate::{bolt11::Draft, expiry::Expired, records::invoice_message};
+use crate::{bolt11::Draft, expiry::Expired, records::invoice_message, texts};
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
 /// A day. Most of it is time to settle.
@@ -86,6 +86,7 @@ impl Receiving {
             ));
         }
         let given_hash = given_hash.or(preimage.map(PaymentHash::from));
+        texts::must_lack_nul("description", &request.description)?;
         let description_hash = optional_hash("description_hash", &request.description_hash)?;
         if description_hash.is_some() && !request.description.is_empty() {
             return Err(Error::misuse("description_hash", "excludes description: give only one of them"));
