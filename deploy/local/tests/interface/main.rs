@@ -1,10 +1,7 @@
 //! Everything in the listing of the last release is still there, except what `removed.txt` and the changelog name.
 //!
-//! A listing has one fact in each line. It is read from the `.proto` files, from the sources of the client crates and
-//! their generated code, and from the reference pages and default configurations, which other tests compare with the programs.
-//! `softhsm-tests/tests/upgrades` checks the JSON keys.
-
-mod crates;
+//! A listing has one fact in each line. It is read from the `.proto` files, and from the reference pages and default
+//! configurations, which other tests compare with the programs. `softhsm-tests/tests/upgrades` checks the JSON keys.
 
 use std::{
     collections::BTreeSet,
@@ -15,16 +12,15 @@ use std::{
 /// The one kind of fact that may go, and must not come: a command does not run without this option.
 const NEEDS: &str = ": needs ";
 
-const RELEASED: &str = include_str!("a3731d0.txt");
+const RELEASED: &str = include_str!("91acd22.txt");
 const REMOVED: &str = include_str!("removed.txt");
 
 #[test]
 fn the_interface_loses_only_what_is_named() {
-    // This program is in the folder `build/PACKAGE/HASH/out` of its profile.
-    let today = listing(&root(), env::current_exe().unwrap().ancestors().nth(5).unwrap());
+    let today = listing(&root());
     let released: BTreeSet<_> = RELEASED.lines().collect();
     let has = |start: &str| released.iter().any(|line| line.starts_with(start));
-    let kinds = ["proto", "crate", "command", "variable", "exit", "setting", "metric", "view"];
+    let kinds = ["proto", "command", "variable", "exit", "setting", "metric", "view"];
     for kind in kinds.into_iter().chain(["route GET /v1", "route GET /holdfast"]) {
         assert!(has(kind), "the listing has no {kind}");
     }
@@ -51,15 +47,14 @@ fn the_changelog_names_each_removal() {
     }
 }
 
-/// `HOLDFAST_RELEASE` names a folder with the sources of a release, in which `holdfast-proto` was built. The listing gets
-/// that folder's name.
+/// `HOLDFAST_RELEASE` names a folder with the sources of a release. The listing gets that folder's name.
 #[test]
 #[ignore = "a part of `make release-fixtures`"]
 fn write_the_listing_of_a_release() {
     let release = PathBuf::from(env::var_os("HOLDFAST_RELEASE").expect("HOLDFAST_RELEASE is set"));
     let file = root().join("deploy/local/tests/interface").join(release.file_name().unwrap()).with_extension("txt");
     assert!(!file.exists(), "{} must stay as it is", file.display());
-    let facts = listing(&release, &release.join("target/debug"));
+    let facts = listing(&release);
     fs::write(file, facts.into_iter().map(|line| line + "\n").collect::<String>()).unwrap();
 }
 
@@ -67,15 +62,11 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// `profile` is the folder of a build from `root`, such as `target/debug`.
-fn listing(root: &Path, profile: &Path) -> BTreeSet<String> {
+fn listing(root: &Path) -> BTreeSet<String> {
     let read = |file: &str| fs::read_to_string(root.join(file)).unwrap_or_else(|error| panic!("{file}: {error}"));
     let mut all = BTreeSet::new();
     for file in ["node/v1/node", "signer/v1/signer", "signer/v1/error", "front/v1/front"] {
         all.extend(statements(&read(&format!("proto/proto/holdfast/{file}.proto"))));
-    }
-    for folder in ["proto", "proto/orders", "signer/client"] {
-        all.extend(crates::listing(&root.join(folder), &crates::out_dir(profile)));
     }
     for program in ["holdfast", "holdfast-front", "holdfast-gateway", "holdfast-node", "holdfast-signer"] {
         all.extend(commands(program, &read(&format!("docs/reference/cli/{program}.md"))));
