@@ -15,7 +15,7 @@ cd "$(dirname "$0")/../../.."
 
 # It has chosen the checks, and some of their targets have one of their own.
 unset ONLY
-readonly LAST_RELEASE=${FROM:-a3731d0c}
+readonly LAST_RELEASE=${FROM:-91acd223}
 [[ ${BUDGET:-short} =~ ^(short|full)$ ]] || { echo "BUDGET is '$BUDGET': choose short or full" >&2; exit 64; }
 for variable in MINUTES SEEDS SAMPLE RUNS RESTARTS KILLS ROUNDS PEERS JOBS THREADS; do
   [[ ${!variable:-1} =~ ^[1-9][0-9]*$ ]] || { echo "$variable is '${!variable}': pass a whole number above 0" >&2; exit 64; }

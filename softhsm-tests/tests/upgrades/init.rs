@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use holdfast_local::{process::Launch, programs::Programs};
 use holdfast_softhsm_tests::Scene;
 
-use super::fixture::ok;
+use super::fixture::{self, ok};
 
 const INIT: &str =
     "init --network regtest --bitcoind-user us --bitcoind-password-file $HERE/init/password --out $HERE/init/out";
@@ -22,12 +22,10 @@ pub fn record(scene: &Scene) -> Result<()> {
 fn p8_the_folder_of_each_release_gets_only_new_certificates() -> Result<()> {
     let mut renewed = 0;
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrades/fixtures"))? {
-        let archive = entry?.path().display().to_string();
-        if !archive.ends_with(".tar.gz") {
-            continue;
-        }
+        let archive = entry?.file_name().display().to_string();
+        let Some(name) = archive.strip_suffix(".tar.gz") else { continue };
         let folder = tempfile::tempdir()?;
-        Launch::new("tar", ["-xpzf", &archive, "--no-same-owner", "-C", &folder.path().display().to_string()]).run()?;
+        fixture::unpack(name, folder.path())?;
         // The fixtures of the first two releases lack this folder.
         if folder.path().join("init").exists() {
             renews_only_the_certificates(folder.path()).context(archive)?;

@@ -4,8 +4,10 @@ mod compare;
 mod fixture;
 mod gateway;
 mod init;
+mod key_files;
 mod rolling;
 mod stored;
+mod vault;
 mod withdrawals;
 mod write;
 

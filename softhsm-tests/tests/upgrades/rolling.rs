@@ -12,18 +12,7 @@ use super::release;
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
 async fn p7_an_upgrade_and_a_rollback_fail_no_payment() {
-    upgrade_and_roll_back(Deployment::builder()).await;
-}
-
-/// Version 0.8 gives such a node no loss bound and no places, so it gets them with the upgrade, and loses them with the rollback.
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of a release: `make upgrade-test`"]
-async fn p7_an_upgrade_and_a_rollback_fail_no_payment_of_a_node_configured_by_hand() {
-    upgrade_and_roll_back(Deployment::builder().configured_by_hand()).await;
-}
-
-async fn upgrade_and_roll_back(builder: Builder) {
-    let builder = builder.replicas(2).signers(2).fronts(2).counterparties(&["alice", "bob"]);
+    let builder = Deployment::builder().replicas(2).signers(2).fronts(2).counterparties(&["alice", "bob"]);
     let (_folder, scene) = install_release(builder.default_allowance()).await.unwrap();
     scene.start_holdfast().await.unwrap();
     let scene = scene.open_channels().await.unwrap();
@@ -43,17 +32,8 @@ async fn upgrade_and_roll_back(builder: Builder) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: `make upgrade-test`"]
 async fn p8_payments_in_flight_outlast_an_upgrade() {
-    upgrade_with_payments_in_flight(Deployment::builder()).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-#[ignore = "needs the programs of a release: `make upgrade-test`"]
-async fn p8_payments_in_flight_outlast_the_upgrade_of_a_node_configured_by_hand() {
-    upgrade_with_payments_in_flight(Deployment::builder().configured_by_hand()).await;
-}
-
-async fn upgrade_with_payments_in_flight(builder: Builder) {
-    let (_folder, scene) = install_release(builder.replicas(1).counterparties(&["alice", "bob"])).await.unwrap();
+    let builder = Deployment::builder().replicas(1).counterparties(&["alice", "bob"]);
+    let (_folder, scene) = install_release(builder).await.unwrap();
     scene.start_holdfast().await.unwrap();
     let scene = scene.open_channels().await.unwrap();
     let (alice, bob) = (scene.alice(), scene.bob());

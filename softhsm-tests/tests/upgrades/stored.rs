@@ -3,7 +3,7 @@
 use std::{fs, time::SystemTime};
 
 use bitcoin::{Block, consensus::encode::deserialize_hex};
-use holdfast_local::{Outcome, Probe, process::Launch, programs::Programs};
+use holdfast_local::{Outcome, Probe, programs::Programs};
 use holdfast_softhsm_tests::{PROMPT, Scene};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use crate::upgrades::{
     compare::compare,
     fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run},
+    key_files,
 };
 
 /// Schema 9, guard format 1, and version 1 of the sealed seed, the shares and the channel backup.
@@ -67,6 +68,12 @@ async fn p8_an_unprotected_node_of_a3731d0_continues() {
     continues("a3731d0-unprotected").await;
 }
 
+/// Schema 39, and the key files of commands that have ended without an outcome.
+#[tokio::test(flavor = "multi_thread")]
+async fn p8_a_node_of_91acd22_continues() {
+    continues("91acd22").await;
+}
+
 async fn continues(commit: &str) {
     let scene = fixture::install(Programs::find().unwrap(), commit).await;
     unpack(&scene, commit).await;
@@ -81,6 +88,9 @@ async fn continues(commit: &str) {
     if !["88b5f24", "a27aec8"].contains(&commit) {
         super::gateway::answers_are_the_same(&scene, commit).await.unwrap();
     }
+    if scene.folder().join(key_files::FOLDER).exists() {
+        key_files::each_stops_an_equal_command_until_it_is_finished(&scene).unwrap();
+    }
     payments_in_flight_end_and_new_ones_flow(&scene, commit).await;
     // The ledger has opened its accounts. The last steps stop the node.
     scene.ledger_is_equal().await.unwrap();
@@ -90,11 +100,10 @@ async fn continues(commit: &str) {
 }
 
 async fn unpack(scene: &Scene, commit: &str) {
-    let (archive, here) = (fixture::file(commit, "tar.gz"), scene.folder());
+    let here = scene.folder();
     scene.alice().halt().await.unwrap();
     fs::remove_dir_all(scene.alice().storage()).unwrap();
-    let arguments = ["-xpzf", archive.to_str().unwrap(), "--no-same-owner", "-C", here.to_str().unwrap()];
-    Launch::new("tar", arguments).run().unwrap();
+    fixture::unpack(commit, here).unwrap();
     let database = scene.postgres().client().await.unwrap();
     database.batch_execute(&fs::read_to_string(here.join("database.sql")).unwrap()).await.unwrap();
 

@@ -8,6 +8,7 @@ use holdfast_softhsm_tests::{PROMPT, Scene, onchain::outpoint, rest::text};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
 use ldk_node::lightning_types::payment::PaymentHash;
 use serde_json::{Value, json};
+use tokio::task::block_in_place;
 
 use crate::upgrades::fixture::{self, HELD_MSAT, INBOUND, OUTBOUND, ok, run};
 
@@ -18,11 +19,11 @@ async fn write_the_fixture_of_a_release() {
     let commit = programs.file_name().unwrap().to_str().unwrap();
     assert!(!fixture::file(commit, "tar.gz").exists(), "{commit} has a fixture, which must stay as it is");
     let scene = fixture::install(Programs::in_folder(&programs), commit).await;
+    block_in_place(|| super::vault::record(scene.programs(), scene.folder())).unwrap();
     scene.create_keys().await.unwrap();
     scene.start_holdfast().await.unwrap();
     let writer = Writer { scene: &scene, keyed: RefCell::default() };
     writer.open_a_channel().await;
-    writer.move_history().await;
     writer.pay_and_be_paid().await;
     super::gateway::record(&scene).await.unwrap();
     super::init::record(&scene).unwrap();
@@ -73,48 +74,29 @@ impl Writer<'_> {
 
         fixture::connect_alice(scene, text(&ok(scene, "info")["node_id"])).await;
         self.until("peer list", |list| list["peers"][0]["connected"] == true).await;
-        let opened = self.once(&format!("channel open {} 2000000sat", alice.node_id()));
+        let opened = self.unfinished(&format!("channel open {} 2000000sat", alice.node_id()));
         self.mine(outpoint(text(&opened["funding_outpoint"])).unwrap().txid).await;
         self.until("channel list", |list| list["channels"][0]["usable"] == true).await;
 
-        let sent = self.once(&format!("wallet send {theirs} 50000sat --label rent"));
+        let sent = self.unfinished(&format!("wallet send {theirs} 50000sat --label rent"));
         let bumped = self.once(&format!("wallet bump {} --fee-rate 20", text(&sent["txid"])));
         self.mine(text(&bumped["txid"]).parse().unwrap()).await;
-    }
-
-    /// Receives payments until the leader has moved revoked commitments out of the channel's monitor.
-    async fn move_history(&self) {
-        let (scene, database) = (self.scene, self.scene.postgres().client().await.unwrap());
-        ok(scene, &format!("payment keysend {} 50000sat", scene.alice().node_id()));
-        // Only a large monitor is trimmed. It grows faster if each commitment has many HTLCs.
-        let mut held = Vec::new();
-        for _ in 0..38 {
-            held.push(scene.hold_ours(scene.alice(), 10).await.unwrap());
-        }
-        for payments in 0.. {
-            assert!(payments < 1000, "no history has moved");
-            scene.receive(scene.alice(), 1000).await.unwrap();
-            if !database.query("SELECT FROM holdfast.revoked_commitments", &[]).await.unwrap().is_empty() {
-                break;
-            }
-        }
-        for payment in held {
-            scene.alice().fail(payment.hash).await.unwrap();
-        }
-        scene.in_flight(0).await.unwrap();
+        let other = alice.new_address().await.unwrap();
+        let batch = self.unfinished(&format!("wallet send-many {theirs}=30000sat {other}=20000sat"));
+        self.mine(text(&batch["txid"]).parse().unwrap()).await;
     }
 
     async fn pay_and_be_paid(&self) {
         let (scene, alice) = (self.scene, self.scene.alice());
         self.once(&format!("pay {} --label tea", alice.invoice(150_000_000, "tea").await.unwrap()));
-        self.once(&format!("payment keysend {} 2000sat", alice.node_id()));
+        self.unfinished(&format!("payment keysend {} 2000sat", alice.node_id()));
         let nothing = Bolt11InvoiceDescription::Direct(Description::empty());
         let any = alice.node().bolt11_payment().receive_variable_amount(&nothing, 3600).unwrap();
         assert_eq!(self.once(&format!("pay {any} --amount 3000000sat"))["status"], "failed");
         let offer = alice.node().bolt12_payment().receive(4_000_000, "cake", None, None).unwrap();
-        assert_eq!(self.once(&format!("pay {offer} --note thanks"))["status"], "succeeded");
+        assert_eq!(self.unfinished(&format!("pay {offer} --note thanks"))["status"], "succeeded");
 
-        let refund = self.once("refund create 3000sat sorry");
+        let refund = self.unfinished("refund create 3000sat sorry");
         alice.node().bolt12_payment().request_refund_payment(&text(&refund["refund"]).parse().unwrap()).unwrap();
         self.until("payments", |list| list["payments"][0]["status"] == "succeeded").await;
 
@@ -194,7 +176,17 @@ impl Writer<'_> {
 
     /// Runs a command with an idempotency key of its own.
     fn once(&self, line: &str) -> Value {
-        let line = format!("{line} --idempotency-key key-{}", self.keyed.borrow().len());
+        let key = format!("key-{}", self.keyed.borrow().len());
+        self.with_key(line, &key)
+    }
+
+    /// Runs a command that leaves a key file, and then gets its answer without touching that file.
+    fn unfinished(&self, line: &str) -> Value {
+        self.with_key(line, &super::key_files::record(self.scene, line).unwrap())
+    }
+
+    fn with_key(&self, line: &str, key: &str) -> Value {
+        let line = format!("{line} --idempotency-key {key}");
         let answer = run(self.scene, &line);
         assert!(answer["printed"][0]["error"].is_null(), "{line}: {answer}");
         self.keyed.borrow_mut().push(line);
