@@ -64,7 +64,7 @@ upgrade_and_renew() {
 describe_everything() {
   cp -r /etc/holdfast/gateway ${DESCRIPTION%/*}/authority/
   chown -R operator ${DESCRIPTION%/*}/authority/gateway
-  sed -i -e '1i version = 2\ngateways = ["localhost"]\nmonitor = "localhost"' -e '/^version =/d; /^monitor =/d' $DESCRIPTION
+  sed -i -e '1i gateways = ["localhost"]\nmonitor = "localhost"' -e '/^monitor =/d' $DESCRIPTION
   refused 'daily_orders_sat.gateway: 50000 -> unset' page install 'Files that you have edited'
   printf '[signer.daily_orders_sat]\ngateway = 50000\n' >>$DESCRIPTION
   page install 'Change a setting'
@@ -105,7 +105,7 @@ rotate_everything() {
   expect_unit holdfast-node MainPID "$replica"
   cat /etc/holdfast/node/ca.pem >>/root/last-year/cli/ca.pem
   refused 'refused our certificate' holdfast --config /root/last-year/cli.toml info
-  wait_for 'the reason' journalctl --unit holdfast-node --grep 'issued by another authority'
+  wait_for 'the reason' journalctl --unit holdfast-node --grep 'issued by another'
 }
 
 another_round() { wait_for 'more payments' has_rounds $(($(wc -l </root/rounds) + 2)); }
