@@ -17,7 +17,7 @@ usage: prepare.sh --for node|guard --out FOLDER --archive PATH [OPTIONS] HOST HO
   --archive PATH           a folder on other hardware that all data machines have mounted, for backups and the log
   --archive-settings FILE  in place of --archive: pgBackRest's repo1-* settings, for example for S3
   --voter                  the third machine only votes, and holds no data
-  --authority-step 1|2|3   replace the certificate authority: trust a new one, issue with it, drop the old one. After each
+  --authority-step 1|2|3   replace the CA: trust a new one, issue with it, drop the old one. After each
                            step, run setup.sh on one machine after another, and give the clients their postgres-ca.pem
   --ports A,B,C,D          of Postgres, Patroni, etcd's clients and etcd's peers [default: 5432,8008,2379,2380]
 END
@@ -127,7 +127,7 @@ subjectKeyIdentifier=hash' -signkey "$1.key"
 ca=$out/authority trusted=$out/clients/postgres-ca.pem
 new_authority "$ca/ca"
 case $step in
-  1) [ ! -e "$ca/previous.pem" ] || die 64 "the new authority already issues: pass --authority-step 3"
+  1) [ ! -e "$ca/previous.pem" ] || die 64 "the new CA already issues: pass --authority-step 3"
      new_authority "$ca/next" ;;
   2) [ ! -e "$ca/next.pem" ] || once "$ca/previous.pem" cat "$ca/ca.pem" ;;
 esac
@@ -191,7 +191,7 @@ list=$(printf '"%s", ' "${hosts[@]:0:data_machines}")
 } >"$out/clients/postgres.toml"
 
 for i in 0 1 2; do echo "copy $out/${names[i]} to ${hosts[i]}, and run there as root: setup.sh ${names[i]}"; done
-[ ! -e "$ca/next.pem" ] || echo "the old authority still issues: install all folders, and then pass --authority-step 2"
-[ ! -e "$ca/previous.pem" ] || echo "the old authority is still trusted: install all folders, and then pass --authority-step 3"
+[ ! -e "$ca/next.pem" ] || echo "the old CA still issues: install all folders, and then pass --authority-step 2"
+[ ! -e "$ca/previous.pem" ] || echo "the old CA is still trusted: install all folders, and then pass --authority-step 3"
 echo "$out/clients has the settings for Holdfast"
 echo "keep $out secret, and away from these machines: you cannot read the archive without it"

@@ -122,6 +122,9 @@ install_packages() {
     /usr/bin/python3 -m venv "$opt/patroni"
     "$opt/patroni/bin/pip" install --quiet --disable-pip-version-check --no-input --requirement "$here/patroni.txt"
     cp "$here/patroni.txt" "$opt/patroni/installed.txt"
+    if systemctl is-active --quiet holdfast-patroni.service; then
+      echo "warning: the earlier Patroni runs until you restart it: see 'Upgrade Patroni' in $here/README.md" >&2
+    fi
   fi
 }
 

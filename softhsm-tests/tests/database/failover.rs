@@ -45,7 +45,12 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
     primary.kill_postgres().unwrap();
     resumes(&cluster, &scene, &mut stream).await;
     cluster.explain(stream.finish(&scene).await).unwrap();
-    assert!(primary.run(&["status"]).unwrap().contains("Leader"));
+    // Patroni shows a new primary as `Promoted` until its next round.
+    let shows_leader = async || {
+        let status = primary.run(&["status"])?;
+        Ok(Probe::when(status.contains("Leader"), (), || status))
+    };
+    scene.wait_for("the status to show a leader", PATIENCE, shows_leader).await.unwrap();
     let timeline = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
     assert_ne!(primary.run(&["sql", "-Atc", timeline]).unwrap().trim(), "00000001", "no server was promoted");
 

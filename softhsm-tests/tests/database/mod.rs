@@ -3,4 +3,5 @@
 mod disk_watch;
 mod failover;
 mod input;
+mod quorum;
 mod restore;
