@@ -9,11 +9,8 @@ set -euo pipefail
 
 here=$(cd "$(dirname "$0")" && pwd)
 scripts=$here/../local/scripts
-
-die() { # die <exit code> <message>
-  echo "error: $2" >&2
-  exit "$1"
-}
+# shellcheck source-path=SCRIPTDIR source=../release/common.sh
+. "$here/../release/common.sh"
 
 [ $# -eq 1 ] || die 64 "pass 'lint', or the folder of the programs"
 [[ ${ONLY:-new} =~ ^(new|failures|upgrade)$ ]] || die 64 "there is no story '$ONLY': set ONLY to new, failures or upgrade"
@@ -49,7 +46,9 @@ for story in $stories; do
   cp --archive --link "$work/new-packages" "$shared"
   if [ "$story" = upgrade ]; then
     ln -s "$(realpath "${OLD_SOURCES:?name the sources of OLD_PROGRAMS}")" "$shared/old-sources"
-    SOURCE_DATE_EPOCH=$(date +%s) "$OLD_SOURCES/deploy/release/debs.sh" "$OLD_PROGRAMS" "$shared/old-packages" >/dev/null
+    # The script of 0.9 takes the first library that the loader finds.
+    LD_LIBRARY_PATH=$(debian_libraries) SOURCE_DATE_EPOCH=$(date +%s) \
+      "$OLD_SOURCES/deploy/release/debs.sh" "$OLD_PROGRAMS" "$shared/old-packages" >/dev/null
   fi
 done
 # Each story's network has no way out, so nothing can reach AWS. All its processes and mounts end with the first one.

@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
 # build.sh PROGRAMS OUT: packs the programs in the folder PROGRAMS into OUT/NAME-VERSION.oci.tar, one archive for each image,
 # and prints the paths. Run it on the Debian or Ubuntu machine that built the programs: the images get its C library.
-# build.sh --check only finds out whether this machine can build images.
 #
 # BUILDER is buildah or docker; the default is the first that is installed. SOURCE_DATE_EPOCH dates the files.
 set -euo pipefail
 export LC_ALL=C
 umask 022
+# shellcheck source-path=SCRIPTDIR source=../release/common.sh
+. "$(dirname "$0")/../release/common.sh"
 
 readonly IMAGES=(holdfast-node holdfast-front holdfast-gateway holdfast-signer)
 readonly PROGRAMS=(holdfast "${IMAGES[@]}")
@@ -18,7 +19,8 @@ fail() { echo "build.sh: $2" >&2; exit "$1"; }
 # Copies the libraries that the programs load. glibc has had its DNS resolver built in since 2.34.
 stage_libraries() {
   local listing library
-  listing=$(ldd "${PROGRAMS[@]/#/$context/programs/}") || fail 65 "the programs in $from are not built for this machine"
+  listing=$(LD_LIBRARY_PATH=$(debian_libraries) ldd "${PROGRAMS[@]/#/$context/programs/}") ||
+    fail 65 "the programs in $from are not built for this machine"
   if grep 'not found' <<<"$listing" >&2; then fail 69 "libraries are missing: run this where you built the programs"; fi
   grep -oP '\s\K/\S+(?= \(0x)' <<<"$listing" | sort -u | while read -r library; do
     install -D -m 0755 "$library" "$base$library"
@@ -72,8 +74,8 @@ with_docker() {
   chmod 0644 "$archive"
 }
 
-[[ $# -eq 2 || $* == --check ]] || fail 64 "usage: build.sh PROGRAMS OUT, such as: build.sh target/release target/images"
-from=$1 out=${2:-} here=$(dirname "$0") epoch=${SOURCE_DATE_EPOCH:-0}
+[ $# -eq 2 ] || fail 64 "usage: build.sh PROGRAMS OUT, such as: build.sh target/release target/images"
+from=$1 out=$2 here=$(dirname "$0") epoch=${SOURCE_DATE_EPOCH:-0}
 builder=${BUILDER:-$(if command -v buildah >/dev/null; then echo buildah; else echo docker; fi)}
 [[ $builder =~ ^(buildah|docker)$ ]] || fail 64 "BUILDER must be buildah or docker, is '$builder'"
 command -v "$builder" >/dev/null || fail 69 "$builder is not installed: run 'apt-get install buildah'"
@@ -85,7 +87,6 @@ fi
 [ -d $AUTHORITIES ] || fail 69 "$AUTHORITIES is missing: on Debian or Ubuntu, run 'apt-get install ca-certificates'"
 glibc=$(getconf GNU_LIBC_VERSION)
 dpkg --compare-versions "${glibc#* }" ge 2.34 || fail 69 "$glibc is older than 2.34: build on Debian 12 or newer"
-[ $# -eq 2 ] || exit 0
 
 work=$(mktemp -d)
 # Without root, buildah's store belongs to other user ids.

@@ -22,6 +22,9 @@ set_source_date() {
   export SOURCE_DATE_EPOCH
 }
 
+# The folders of Debian's libraries. The loader may prefer those of a compiler from elsewhere, which users do not have.
+debian_libraries() { echo "/lib/$(uname -m)-linux-gnu:/usr/lib/$(uname -m)-linux-gnu"; }
+
 cargo_package() { if [ "$1" = holdfast ]; then echo holdfast-cli; else echo "$1"; fi; } # cargo_package <program>
 
 wait_for() { # wait_for <what> <command>...

@@ -60,12 +60,13 @@ read_arguments() {
 }
 
 build() {
-  local name=$1 root=$work/$1 architecture=all libraries='' script
+  local name=$1 root=$work/$1 architecture=all libraries='' folders script
   stage "$name" "$programs" "$root/usr"
   mkdir "$root/DEBIAN"
   if [ -e "$root/usr/bin/$name" ]; then
     architecture=$(dpkg --print-architecture)
-    libraries=$(cd "$work" && dpkg-shlibdeps --warnings=0 -O "$root/usr/bin/$name")
+    IFS=: read -ra folders <<<"$(debian_libraries)"
+    libraries=$(cd "$work" && dpkg-shlibdeps --warnings=0 "${folders[@]/#/-l}" -O "$root/usr/bin/$name")
   fi
   if [ -d "$root/usr/lib/systemd" ]; then
     # No package owns a file in this folder, so dpkg never deletes one.

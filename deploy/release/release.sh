@@ -18,7 +18,6 @@ main() {
   [ $# -eq 1 ] || show_checks
   need dpkg-dev dpkg-shlibdeps
   need xz-utils xz
-  [ $# -eq 1 ] || deploy/images/build.sh --check || die 69 "cannot build images: 'make packages' needs none"
   unset SOURCE_DATE_EPOCH
   set_source_date
   version=$(workspace_version)
@@ -27,14 +26,17 @@ main() {
   work=$(mktemp -d "$repository/target/release-work.XXXXXX")
   trap 'rm -rf "$work"' EXIT
   files=$work/files
-  # Before the long build, because it installs a tool.
+  # All that can fail without the real programs comes before the long build.
+  make_dummies "$work/dummies"
+  pack "$work/dummies" "$work/trial"
+  [ $# -eq 1 ] || deploy/images/build.sh "$work/dummies" "$work/trial" >/dev/null ||
+    die 69 "cannot build images: 'make packages' needs none"
   [ $# -eq 1 ] || "$here/sbom.sh" "$files" >/dev/null
+
   programs=$("$here/programs.sh" holdfast-signer holdfast-cli holdfast-front holdfast-gateway holdfast-node)
-  "$here/debs.sh" --small "$programs" "$files" >/dev/null
-  for name in holdfast holdfast-{node,signer,front,gateway}; do archive "$name"; done
+  pack "$programs" "$files"
   local complete=true
   [ $# -eq 1 ] || deploy/images/build.sh "$programs" "$files" >/dev/null || complete=false
-  describe_build >"$files/BUILD.txt"
   (cd "$files" && sha256sum -- * >"$work/SHA256SUMS")
   mv "$work/SHA256SUMS" "$files/"
 
@@ -61,20 +63,37 @@ show_checks() {
     echo "warning: this commit has not passed all checks: run 'make test-extended' before you publish it" >&2
 }
 
-archive() { # archive <program>
+make_dummies() { # make_dummies <folder>
+  local name
+  mkdir "$1"
+  rustc --edition 2024 -C strip=symbols -o "$1/holdfast" "$here/dummy.rs"
+  for name in holdfast-{node,signer,front,gateway}; do cp "$1/holdfast" "$1/$name"; done
+}
+
+pack() { # pack <folder of programs> <out>
+  local name
+  "$here/debs.sh" --small "$1" "$2" >/dev/null
+  for name in holdfast holdfast-{node,signer,front,gateway}; do archive "$name" "$1" "$2"; done
+  describe_build "$1" >"$2/BUILD.txt"
+}
+
+archive() { # archive <program> <folder of programs> <out>
   local folder
   folder=$1-$version-$(uname -m)-linux
-  stage "$1" "$programs" "$work/$folder"
+  stage "$1" "$2" "$work/$folder"
   tar --create --directory "$work" --sort=name --mtime="@$SOURCE_DATE_EPOCH" --owner=0 --group=0 --numeric-owner "$folder" |
-    gzip --no-name >"$files/$folder.tar.gz"
+    gzip --no-name >"$3/$folder.tar.gz"
+  rm -r "${work:?}/$folder"
 }
 
 # What somebody needs to build the same bytes, and to compare them.
-describe_build() {
+describe_build() { # describe_build <folder of programs>
   echo "Holdfast $version, commit $commit"
   rustc --version
-  dpkg-query --show --showformat '${Package} ${Version}\n' binutils libc6-dev "gcc-$(cc -dumpversion)"
-  (cd "$programs" && sha256sum holdfast holdfast-{front,gateway,node,signer})
+  # The C compiler may belong to no package.
+  cc --version | sed -n 1p
+  dpkg-query --show --showformat '${Package} ${Version}\n' binutils libc6-dev
+  (cd "$1" && sha256sum holdfast holdfast-{front,gateway,node,signer})
 }
 
 main "$@"

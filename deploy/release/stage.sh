@@ -38,6 +38,8 @@ stage_folder() { # stage_folder <folder in deploy> <folder in share/holdfast>
 stage_program() {
   local program=$prefix/bin/$name share=$prefix/share page
   install -D -m 755 "$programs/$name" "$program"
+  LD_LIBRARY_PATH=$(debian_libraries) LD_BIND_NOW=1 "$program" --version >/dev/null ||
+    die 65 "$name does not start with Debian's libraries: build it with Debian's compiler first on PATH"
   mkdir -p "$share"/{man/man1,bash-completion/completions,zsh/vendor-completions,fish/vendor_completions.d}
   "$program" completions bash >"$share/bash-completion/completions/$name"
   "$program" completions zsh >"$share/zsh/vendor-completions/_$name"

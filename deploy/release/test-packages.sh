@@ -17,7 +17,8 @@ trap 'stop_machine; rm -rf --one-file-system "$work"' EXIT
 
 set_source_date
 if [ $# -eq 1 ]; then pack_old=("$here/debs.sh" --uncompressed "$1"); else pack_old=("$3/deploy/release/debs.sh" "$2"); fi
-"${pack_old[@]}" "$work/test/old" >/dev/null &
+# The script of 0.9 takes the first library that the loader finds.
+LD_LIBRARY_PATH=${3:+$(debian_libraries)} "${pack_old[@]}" "$work/test/old" >/dev/null &
 "$here/debs.sh" --uncompressed --version "$(workspace_version)+next" "$1" "$work/test/new" >/dev/null
 wait $!
 cp "$here"/common.sh "$here"/test/*.sh "$work/test/"
