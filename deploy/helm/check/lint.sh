@@ -7,11 +7,14 @@ helm=$(check/tools.sh helm)/helm
 from_init=(--set-json 'network="regtest",signers=["signer.example:9911"],tls.certManager.domain="holdfast.internal"')
 
 # gives EXAMPLE TEXT OPTION...: with these options, helm renders the text. refuses: it fails with the text.
-gives() { expect 0 "$@"; }
-refuses() { expect 1 "$@"; }
+gives() { expect template 0 "$@"; }
+refuses() { expect template 1 "$@"; }
+# warns TEXT OPTION...: the notes after an install have the text. `helm template` prints no notes.
+warns() { expect install 0 operators "$@" --dry-run=client; }
 expect() {
-  local output status=0
-  output=$("$helm" template it holdfast "${from_init[@]}" --values "examples/$2.yaml" "${@:4}" 2>&1) || status=$?
+  local command=$1 output status=0
+  shift
+  output=$("$helm" "$command" it holdfast "${from_init[@]}" --values "examples/$2.yaml" "${@:4}" 2>&1) || status=$?
   [[ $status -eq $1 && $output == *"$3"* ]] && return
   echo "with ${*:4}, helm should exit with $1 and print '$3', but exits with $status: $(head -n 20 <<<"$output")" >&2
   exit 1
@@ -51,7 +54,17 @@ gives operators 'kind: Cluster' --set "network=bitcoin,$cnpg.spec.bootstrap.reco
 gives secrets 'name: it-health' --set network=bitcoin
 gives operators $'immediate: true\n  method: plugin\n  pluginConfiguration: {name: "barman"}' \
   --set "network=bitcoin,$cnpg.spec.plugins[0].name=barman,$cnpg.spec.plugins[0].isWALArchiver=true"
-gives operators 'kind: ScheduledBackup' --set "network=bitcoin,$cnpg.spec.backup.volumeSnapshot.className=ours"
+snapshots=$cnpg.spec.backup.volumeSnapshot
+refuses operators 'need online: false' --set "network=bitcoin,$snapshots.className=ours"
+refuses operators 'need online: false' --set "network=bitcoin,$snapshots.online=true"
+gives operators 'method: volumeSnapshot' --set "network=bitcoin,$snapshots.online=false"
+gives operators 'method: plugin' \
+  --set "network=bitcoin,$snapshots.className=ours,$cnpg.spec.plugins[0].name=barman,$cnpg.spec.plugins[0].isWALArchiver=true"
+# An existing node keeps the snapshots that it has, and gets a warning.
+gives operators 'method: volumeSnapshot' --set "network=bitcoin,$snapshots.className=ours" --is-upgrade
+warns 'has no backups'
+warns 'may not restore' --set "$snapshots.className=ours"
+warns 'CloudNativePG 1.32' --set "network=bitcoin,$cnpg.spec.backup.barmanObjectStore.destinationPath=s3://ours"
 
 gives operators 'dataDurability: required' --set postgres.cloudNativePG.spec.postgresql.synchronous.dataDurability=preferred
 gives operators 'number: 2' --set postgres.cloudNativePG.spec.postgresql.synchronous.number=2

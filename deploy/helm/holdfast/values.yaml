@@ -23,7 +23,7 @@ postgres:
   user: holdfast
   # A Secret with the key `password`.
   passwordSecret: ""
-  # A Secret with the key `ca.crt`: the authority of the servers' certificates.
+  # A Secret with the key `ca.crt`: the CA of the servers' certificates.
   caSecret: ""
   # Where a commit survives the loss of the primary: standby, managed or one.
   copies: standby
@@ -38,7 +38,8 @@ postgres:
     # When to make a backup, if `spec` has a target: a plugin with isWALArchiver, or `backup`. The first field is the
     # second. Leave it empty to schedule them yourself. Backups contain preimages, and a failing archive fills the disk.
     backupSchedule: "0 0 2 * * *"
-    # Lets a new Cluster on bitcoin go without a target. If you then lose its disks, you must close all channels.
+    # Lets a new Cluster on bitcoin go without a target, or with online volume snapshots alone, which may not restore. If you
+    # then lose its disks, you must close all channels.
     withoutBackups: false
 
 # All replicas share one certificate, and all fronts another. Either name two Secrets, or turn on certManager.
@@ -46,7 +47,7 @@ tls:
   # Secrets with the keys `tls.crt`, `tls.key` and `ca.crt`.
   replicaSecret: ""
   frontSecret: ""
-  # A Secret whose `ca.crt` all pods trust instead of their own. It can hold several authorities and their revocation lists.
+  # A Secret whose `ca.crt` all pods trust instead of their own. It can hold several CAs and their revocation lists.
   caSecret: ""
   # WARNING: an issuer that signs any name lets this cluster's administrators become operators, and spend your money.
   certManager:
@@ -57,7 +58,7 @@ tls:
     name: kubernetes
     # For issuers that demand one, as Vault does by default. Holdfast ignores it.
     commonName: ""
-    # Without caSecret, the issuer must put the signers' authority into `ca.crt`.
+    # Without caSecret, the issuer must put the signers' CA into `ca.crt`.
     issuerRef:
       name: ""
       kind: Issuer

@@ -43,3 +43,14 @@ method: barmanObjectStore
 method: volumeSnapshot
 {{- end }}
 {{- end }}
+
+{{/*
+Takes a Cluster's spec. Prints "true" if its backups can be restored. A volume snapshot of a running server cannot be
+without a WAL archive, and CloudNativePG takes such snapshots unless `online` is false.
+*/}}
+{{- define "holdfast.canRestore" -}}
+{{- $method := include "holdfast.backupMethod" . }}
+{{- if eq $method "method: volumeSnapshot" }}
+{{- if eq (dig "backup" "volumeSnapshot" "online" true . | toString) "false" }}true{{ end }}
+{{- else if $method }}true{{ end }}
+{{- end }}

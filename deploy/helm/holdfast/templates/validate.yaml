@@ -5,7 +5,7 @@
 {{- /* An upgrade, a restore, and an install beside the Cluster that `helm uninstall` has kept must wait for no choice. */}}
 {{- $createsCluster := and $cnpg $.Release.IsInstall (not (dig "bootstrap" "recovery" "" .postgres.cloudNativePG.spec))
   (not (lookup "postgresql.cnpg.io/v1" "Cluster" $.Release.Namespace (print $.Release.Name "-postgres"))) }}
-{{- $hasBackups := include "holdfast.backupMethod" .postgres.cloudNativePG.spec }}
+{{- $hasBackups := include "holdfast.canRestore" .postgres.cloudNativePG.spec }}
 {{- $issuer := .tls.certManager }}
 {{- $policy := .networkPolicy }}
 {{- $range := "such as [{ipBlock: {cidr: 10.0.1.0/24}}]" }}
@@ -26,7 +26,7 @@
   (list (and $cnpg (or .postgres.hosts .postgres.passwordSecret .postgres.caSecret $policy.postgres (ne (int .postgres.port) 5432) (ne .postgres.copies "standby")))
     "with postgres.cloudNativePG, remove hosts, port, passwordSecret, caSecret and copies from postgres, and networkPolicy.postgres")
   (list (and $createsCluster (eq .network "bitcoin") (not $hasBackups) (not .postgres.cloudNativePG.withoutBackups))
-    "a new database on bitcoin needs backups: add a plugin with isWALArchiver to postgres.cloudNativePG.spec.plugins, or accept the risk with postgres.cloudNativePG.withoutBackups")
+    "a new database on bitcoin needs backups: add a plugin with isWALArchiver to postgres.cloudNativePG.spec.plugins (volume snapshots alone need online: false), or accept the risk with postgres.cloudNativePG.withoutBackups")
   (list (and (not $issuer.enabled) (not (and .tls.replicaSecret .tls.frontSecret)))
     "set tls.replicaSecret and tls.frontSecret, or tls.certManager.enabled")
   (list (and .tls.replicaSecret (eq .tls.replicaSecret .tls.frontSecret))
