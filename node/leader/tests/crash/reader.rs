@@ -72,6 +72,10 @@ impl Invoices {
         self.rows.lock().unwrap().get(&(payment_id, true)).cloned()
     }
 
+    pub fn received(&self, payment_hash: [u8; 32]) -> Option<PaymentRow> {
+        self.rows.lock().unwrap().get(&(payment_hash, false)).cloned()
+    }
+
     pub fn apply(&self, change: &PaymentChange) {
         let PaymentChange { payment_id, payment_hash, direction, kind, status, amount_msat, sealed_preimage, .. } =
             *change;
@@ -114,6 +118,7 @@ impl Invoices {
         if direction == Direction::Outbound {
             row.preimage = row.preimage.or(change.preimage);
         }
+        row.metadata = change.metadata.clone().or(row.metadata.take());
         // As in Postgres, a success is final. LDK fails the HTLCs of an old channel state even if they were paid since.
         if row.status != status && row.status != PaymentStatus::Succeeded {
             row.status = status;

@@ -140,7 +140,6 @@ impl Receiving {
         let arrived = PaymentChange {
             amount_msat: Some(amount_msat),
             custom_records: onion_fields.as_ref().map(|fields| fields.custom_tlvs().clone()).unwrap_or_default(),
-            metadata: onion_fields.and_then(|fields| fields.payment_metadata),
             ..inbound(payment_hash, &purpose, PaymentStatus::Pending)
         };
         let height = self.manager.current_best_block().height;

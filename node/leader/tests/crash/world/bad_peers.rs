@@ -7,6 +7,7 @@ mod early_messages;
 mod forwards;
 mod fundings;
 mod late_payments;
+mod metadata;
 mod openings;
 mod unreadable;
 

@@ -111,6 +111,18 @@ impl World {
 
     /// Begins a payment, if there is a route. The receiver claims it or fails it.
     pub(super) fn pay_to(&mut self, sender: usize, receiver: usize, amount_msat: u64, parts: u64, claim: bool) {
+        self.pay_with_metadata(sender, receiver, amount_msat, parts, claim, None);
+    }
+
+    pub(super) fn pay_with_metadata(
+        &mut self,
+        sender: usize,
+        receiver: usize,
+        amount_msat: u64,
+        parts: u64,
+        claim: bool,
+        metadata: Option<Vec<u8>>,
+    ) {
         let preimage = PaymentPreimage(self.rng.bytes());
         let hash = PaymentHash::from(preimage);
         let Some(route) = self.route(sender, receiver, amount_msat, parts) else { return };
@@ -132,7 +144,8 @@ impl World {
             let sealed_preimage = Some(self.ours.node.payments.receiving.toggle_seal(&hash.0, preimage.0));
             self.store.invoices.apply(&PaymentChange { sealed_preimage, ..row });
         }
-        let onion = RecipientOnionFields::secret_only(secret.unwrap());
+        let mut onion = RecipientOnionFields::secret_only(secret.unwrap());
+        onion.payment_metadata = metadata;
         let id = PaymentId(hash.0);
         let index = self.payments.len();
         self.payments.push(Payment {
