@@ -335,15 +335,16 @@ BUILD_FOR_BENCH = $(CARGO) build --release --workspace --bin holdfast $(patsubst
 # The tests that make a load are debug builds, and find the release build here.
 bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 
-# Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, calls, takeovers,
-# signatures, custody, aged, gateway, history, invoices, routing, light, steady, pair, trace or others. The last ten run only if you name them.
+# Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, takeovers, signatures,
+# custody, aged, gateway, history, invoices, routing, light, steady, pair, calls, trace or others. The last eleven run only if you name them.
 # `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL,
 # and `light` ROUNDS. Both need an LND with the build tag kvdb_postgres, and take BESIDE=folder with the programs of another build.
 # `pair` needs any LND, and takes ROUNDS, the COUNT of payments in each, their SAT, and BESIDE.
+# `calls` needs any LND, and takes ROUNDS of each call, IDLE in seconds, and the aged node's DEPOSITS and COUNT of payments.
 # `invoices` takes their RATE and MINUTES. At the default of 240 a second, it needs 8 GB of memory and 10 GB of disk.
 # `aged` takes SIZES in percent, STEPS, LOAD in seconds, its RATE, and the DEPOSITS of the step `ages`.
 bench: $(if $(filter invoices routing,$(ONLY)),system-build,system-bench bitcoind moto)
-ifeq ($(filter signatures custody gateway history invoices routing light steady pair trace others,$(ONLY)),)
+ifeq ($(filter signatures custody gateway history invoices routing light steady pair calls trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(BUILT)/release/holdfast-bench $(if $(ONLY),--only $(ONLY)) $(if $(JSON),--json $(abspath $(JSON))) \
 		$(if $(SIZES),--sizes $(SIZES)) $(if $(STEPS),--steps $(STEPS)) $(if $(LOAD),--load $(LOAD)) $(if $(RATE),--load-rate $(RATE)) \
@@ -372,12 +373,13 @@ ifeq ($(ONLY),routing)
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
-ifneq ($(filter light steady pair trace others,$(ONLY)),)
+ifneq ($(filter light steady pair calls trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
 		HOLDFAST_ROUNDS=$(ROUNDS) HOLDFAST_COUNT=$(COUNT) HOLDFAST_SAT=$(SAT) HOLDFAST_BESIDE='$(abspath $(BESIDE))' \
+		HOLDFAST_IDLE=$(IDLE) HOLDFAST_DEPOSITS=$(DEPOSITS) \
 		$(CARGO) test --quiet --workspace --test interop -- --ignored --nocapture --test-threads 1 \
-		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip pair:: --skip trace::,comparison::$(ONLY))
+		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip pair:: --skip calls:: --skip trace::,comparison::$(ONLY))
 endif
 
 # `--all-targets` leaves out a test with `test = false`, even one that is named beside it.

@@ -37,12 +37,6 @@ async fn beside_direct_grpc() -> Result<()> {
     // The gateway gives each of LND's invoices an idempotency key, so the others get one too.
     let new_key = || hex::encode(crate::gateways::secret().0);
     let invoice = || v1::CreateInvoiceRequest { idempotency_key: new_key(), ..Default::default() };
-    let balance = async |way| match way {
-        0 => direct.clone().get_balance(v1::GetBalanceRequest {}).await.map(drop).map_err(Into::into),
-        1 => through.clone().get_balance(v1::GetBalanceRequest {}).await.map(drop).map_err(Into::into),
-        _ => rest.get("/holdfast/v1/balance").await.map(drop),
-    };
-    println!("a balance, p50 in ms: direct, gRPC, REST: {:.2?}", medians_ms(balance).await?);
     let add_invoice = async |way| match way {
         0 => direct.clone().create_invoice(invoice()).await.map(drop).map_err(Into::into),
         1 => through.clone().create_invoice(invoice()).await.map(drop).map_err(Into::into),
@@ -52,11 +46,11 @@ async fn beside_direct_grpc() -> Result<()> {
 
     let pay = async |way: usize| {
         let invoice = scene.alice().invoice(600_000, "measured").await?;
-        let mut request = v1::PayInvoiceRequest { invoice: invoice.clone(), ..Default::default() };
+        let mut request =
+            v1::PayInvoiceRequest { invoice: invoice.clone(), idempotency_key: new_key(), ..Default::default() };
         let is_paid = match way {
             0 => {
                 request.order = scene.operator().order(node_id, &invoice, None)?;
-                request.idempotency_key = new_key();
                 direct.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded
             }
             1 => through.clone().pay_invoice(request).await?.get_ref().status() == v1::PaymentStatus::Succeeded,

@@ -8,8 +8,13 @@ use std::{
 };
 
 use anyhow::{Context, Result, ensure};
+use bitcoin::{Address, Amount};
 use holdfast_local::{
-    Custody, Deployment, Gateway, postgres::Postgres, process::Process, programs::Programs, wait::unanswered,
+    Custody, Deployment, Gateway, Probe,
+    postgres::Postgres,
+    process::Process,
+    programs::Programs,
+    wait::{unanswered, wait_for},
 };
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use serde_json::{Value, json};
@@ -20,7 +25,7 @@ use super::{
 };
 use crate::{
     peer::{self, Kind, Peer},
-    stage::{CAPACITY_SAT, Side, Stage},
+    stage::{CAPACITY_SAT, SOON, Side, Stage},
 };
 
 /// LND's fastest settings that keep its promises.
@@ -78,18 +83,33 @@ impl Contest {
         for (name, lnd, postgres) in
             [("LND on its disk", &self.on_disk, None), ("LND on Postgres", on_postgres, Some(postgres))]
         {
-            nodes.push(Node::new(name, stage, rest(&**lnd)?, vec![&lnd.daemon().process], postgres).await?);
+            nodes.push(Node::lnd(name, stage, &**lnd, postgres).await?);
         }
-        for Build { name, gateway, stage } in &self.builds {
-            let programs = vec![stage.leader().await?.0.process(), stage.signer().process(), gateway.process()];
-            let rest = Rest::with_role(gateway, "spend", &[])?;
-            nodes.push(Node::new(name, stage, rest, programs, Some(stage.postgres())).await?);
+        for build in &self.builds {
+            nodes.push(Node::holdfast(build).await?);
         }
         Ok(nodes)
     }
 }
 
 impl<'a> Node<'a> {
+    /// Gives the build's node half of its channel.
+    pub async fn holdfast(build: &'a Build) -> Result<Self> {
+        let Build { name, gateway, stage } = build;
+        let programs = vec![stage.leader().await?.0.process(), stage.signer().process(), gateway.process()];
+        Self::new(name, stage, Rest::with_role(gateway, "spend", &[])?, programs, Some(stage.postgres())).await
+    }
+
+    /// Gives an LND half of its channel from the hub of `stage`.
+    pub async fn lnd(
+        name: &'a str,
+        stage: &'a Stage,
+        lnd: &'a dyn Peer,
+        postgres: Option<&'a Postgres>,
+    ) -> Result<Self> {
+        Self::new(name, stage, rest(lnd)?, vec![&lnd.daemon().process], postgres).await
+    }
+
     async fn new(
         name: &'a str,
         stage: &'a Stage,
@@ -144,17 +164,23 @@ pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
 
 /// The time from asking for the invoice until the payer reports success.
 pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
+    pay_with(from, to, amount_msat, json!({})).await
+}
+
+/// Like [`pay`], but adds the fields of `request` to the payer's request.
+pub async fn pay_with(from: &Rest, to: &Rest, amount_msat: u64, mut request: Value) -> Result<Duration> {
     let began = Instant::now();
-    let invoice = to.ok("POST /v1/invoices", json!({ "value_msat": amount_msat })).await?;
-    let request =
-        json!({ "payment_request": invoice["payment_request"], "timeout_seconds": 60, "no_inflight_updates": true });
+    let mut invoice = to.ok("POST /v1/invoices", json!({ "value_msat": amount_msat })).await?;
+    request["payment_request"] = invoice["payment_request"].take();
+    request["timeout_seconds"] = json!(60);
+    request["no_inflight_updates"] = json!(true);
     let answer: Value = from.ok("POST /v2/router/send", request).await?;
     ensure!(answer["result"]["status"] == "SUCCEEDED", "{answer}");
     Ok(began.elapsed())
 }
 
 /// An LND with a channel from the hub.
-async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>> {
+pub async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>> {
     let lnd = Kind::Lnd.create(stage, name).await?;
     lnd.daemon().configure(&format!("{TUNED}{settings}"))?;
     let id = peer::start(&*lnd).await?.node_id;
@@ -164,6 +190,21 @@ async fn lnd(stage: &Stage, name: &str, settings: &str) -> Result<Arc<dyn Peer>>
     stage.mine(6).await?;
     stage.until("LND's channel", async || lnd.channels(), |all| all.iter().any(|it| it.usable)).await?;
     Ok(lnd)
+}
+
+/// Waits until an LND has the block at `height`, and confirmed money.
+pub async fn until_funded(lnd: &dyn Peer, height: u32) -> Result<()> {
+    wait_for("LND's coins", SOON, async || {
+        let info = lnd.info()?;
+        Ok(Probe::when(info.height >= height.into() && lnd.confirmed_sat()? > 0, (), || format!("{info:?}")))
+    })
+    .await
+}
+
+/// An output for [`Bitcoind::pay`](holdfast_local::Bitcoind::pay).
+pub fn coin(address: &str, amount: Amount) -> Result<(Address, Amount)> {
+    let parsed = address.parse::<Address<_>>().with_context(|| format!("{address} is no address"))?;
+    Ok((parsed.assume_checked(), amount))
 }
 
 pub fn rest(lnd: &dyn Peer) -> Result<Rest> {

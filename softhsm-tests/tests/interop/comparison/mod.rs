@@ -1,6 +1,7 @@
 //! Holdfast beside other nodes, for `make bench ONLY=others`: payments a second, and the pause after `kill -9` of the active
 //! process. All but `ldk-node` keep their state in Postgres. Nothing here judges a figure.
 
+mod calls;
 mod contest;
 mod light;
 mod node;

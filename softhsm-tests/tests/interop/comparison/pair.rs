@@ -5,8 +5,8 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
-use bitcoin::{Address, Amount};
+use anyhow::{Result, ensure};
+use bitcoin::Amount;
 use futures::{StreamExt, stream};
 use holdfast_local::{
     Bitcoind, Deployment, Probe,
@@ -22,11 +22,11 @@ use holdfast_softhsm_tests::{
 use serde_json::json;
 
 use super::{
-    contest::{self, TUNED, UNTHROTTLED, pay},
-    sums::{Measured, Sums},
+    contest::{self, TUNED, UNTHROTTLED, coin, pay, until_funded},
+    sums::{Measured, Sums, median},
 };
 use crate::{
-    peer::{self, Kind, Peer},
+    peer::{self, Kind},
     stage::{SOON, setting},
 };
 
@@ -92,8 +92,8 @@ async fn holdfasts(programs: &Programs, load: Load) -> Result<Sums> {
         node.create_keys().await?;
         node.start_holdfast().await?;
         let wallet = node.leader().await?.1.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
-        coins.extend(vec![coin(&wallet)?; CHANNELS + 1]);
-        coins.push(coin(node.signer().run(&["reserve", "address"])?.trim())?);
+        coins.extend(vec![coin(&wallet, COIN)?; CHANNELS + 1]);
+        coins.push(coin(node.signer().run(&["reserve", "address"])?.trim(), COIN)?);
     }
     let mine = async |blocks| {
         let next = payer.bitcoind().height().await? + 1;
@@ -137,7 +137,7 @@ async fn lnds(load: Load) -> Result<Sums> {
     for lnd in [&payer, &payee] {
         lnd.daemon().configure(&format!("[Application Options]\nmaxpendingchannels={CHANNELS}\n{TUNED}"))?;
         peer::start(&**lnd).await?;
-        coins.extend(vec![coin(&lnd.new_address()?)?; CHANNELS + 1]);
+        coins.extend(vec![coin(&lnd.new_address()?, COIN)?; CHANNELS + 1]);
     }
     site.confirm(&[site.bitcoind().pay(&coins).await?]).await?;
     for lnd in [&payer, &payee] {
@@ -185,14 +185,6 @@ async fn copy_blocks(from: &Bitcoind, to: &Bitcoind, first_height: u32) -> Resul
     to.caught_up_with(from).await
 }
 
-async fn until_funded(lnd: &dyn Peer, height: u32) -> Result<()> {
-    wait_for("LND's coins", SOON, async || {
-        let info = lnd.info()?;
-        Ok(Probe::when(info.height >= height.into() && lnd.confirmed_sat()? > 0, (), || format!("{info:?}")))
-    })
-    .await
-}
-
 async fn until_usable(count: impl AsyncFn() -> Result<usize>) -> Result<()> {
     wait_for("all channels to be usable", SOON, async || {
         let usable = count().await?;
@@ -205,14 +197,4 @@ async fn until_usable(count: impl AsyncFn() -> Result<usize>) -> Result<()> {
 async fn batches(node: &Scene) -> Result<f64> {
     let client = node.postgres().client().await?;
     Ok(client.query_one("SELECT sequence::float8 FROM holdfast.last_batch", &[]).await?.get(0))
-}
-
-fn coin(address: &str) -> Result<(Address, Amount)> {
-    let parsed = address.parse::<Address<_>>().with_context(|| format!("{address} is no address"))?;
-    Ok((parsed.assume_checked(), COIN))
-}
-
-fn median(mut ratios: Vec<f64>) -> f64 {
-    ratios.sort_by(f64::total_cmp);
-    ratios[(ratios.len() - 1) / 2].midpoint(ratios[ratios.len() / 2])
 }

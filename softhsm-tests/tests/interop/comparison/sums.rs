@@ -8,6 +8,7 @@ use std::{
 
 use anyhow::{Context, Result};
 use holdfast_local::{process::Process, used::Used};
+use tokio::time::sleep;
 
 /// Its place in [`Measured::seconds`].
 const POSTGRES: usize = 3;
@@ -35,6 +36,15 @@ impl Measured<'_> {
         let postgres: Result<f64> = self.postgres.iter().copied().map(Used::cpu_seconds_with_children).sum();
         let programs = self.programs.iter().copied().map(Used::cpu_seconds_with_children);
         others.into_iter().chain([postgres]).chain(programs).collect()
+    }
+
+    /// Waits for `period`, and returns the processor ms a second meanwhile: of each program, and of Postgres.
+    pub async fn ms_a_second(&self, period: Duration) -> Result<(Vec<f64>, f64)> {
+        let (before, began) = (self.seconds()?, Instant::now());
+        sleep(period).await;
+        let (after, seconds) = (self.seconds()?, began.elapsed().as_secs_f64());
+        let ms: Vec<f64> = after.iter().zip(before).map(|(after, before)| (after - before) * 1e3 / seconds).collect();
+        Ok((ms[POSTGRES + 1..].to_vec(), ms[POSTGRES]))
     }
 
     /// The memory of each program.
@@ -95,6 +105,11 @@ impl Sums {
     fn cpu_ms(&self) -> Vec<f64> {
         self.cpu_seconds.iter().map(|seconds| seconds * 1e3 / self.each.len() as f64).collect()
     }
+}
+
+pub fn median(mut figures: Vec<f64>) -> f64 {
+    figures.sort_by(f64::total_cmp);
+    figures[(figures.len() - 1) / 2].midpoint(figures[figures.len() / 2])
 }
 
 /// Of all cores together, including their waits for the disk. The kernel counts hundredths.

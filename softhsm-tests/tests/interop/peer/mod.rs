@@ -3,7 +3,7 @@
 
 mod cln;
 mod eclair;
-mod json;
+pub mod json;
 mod lnd;
 
 use std::{

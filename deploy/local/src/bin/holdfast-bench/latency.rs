@@ -1,12 +1,9 @@
-//! How long operators wait for a command and for API calls, one after another.
+//! Times a call that is repeated, one after another.
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
-use holdfast_local::{Client, Deployment};
-use holdfast_proto::node::v1;
+use anyhow::Result;
 use serde::Serialize;
-use tokio::process::Command;
 
 #[derive(Debug, Serialize)]
 pub struct Latency {
@@ -14,43 +11,6 @@ pub struct Latency {
     pub calls: usize,
     pub p50_ms: f64,
     pub p99_ms: f64,
-}
-
-const RUNS: usize = 50;
-const CALLS: usize = 500;
-const PAGE: i32 = 100;
-
-pub async fn measure(deployment: &Deployment) -> Result<Vec<Latency>> {
-    let cli = async || {
-        let configuration = deployment.operator().cli_configuration();
-        let mut command = Command::new(&deployment.programs().cli);
-        let output = command.arg("--config").arg(configuration).arg("info").output().await?;
-        ensure!(output.status.success(), "holdfast info: {}", String::from_utf8_lossy(&output.stderr));
-        Ok(())
-    };
-    let (_, client) = deployment.leader().await?;
-    Ok(vec![
-        timed("holdfast info, the whole program", RUNS, cli).await?,
-        timed("GetInfo", CALLS, async || call(client.clone().get_info(v1::GetInfoRequest {})).await).await?,
-        timed("GetBalance", CALLS, async || call(client.clone().get_balance(v1::GetBalanceRequest {})).await).await?,
-        timed("CreateInvoice", CALLS, async || invoice(client.clone()).await).await?,
-        timed(&format!("ListPayments, {PAGE} of them"), CALLS, async || {
-            let request = v1::ListPaymentsRequest { page_size: PAGE, ..Default::default() };
-            call(client.clone().list_payments(request)).await
-        })
-        .await?,
-    ])
-}
-
-async fn invoice(mut client: Client) -> Result<()> {
-    let description = "measured".to_owned();
-    let request = v1::CreateInvoiceRequest { amount_msat: Some(2_000_000), description, ..Default::default() };
-    call(client.create_invoice(request)).await
-}
-
-async fn call<T>(answer: impl Future<Output = Result<T, tonic::Status>>) -> Result<()> {
-    answer.await?;
-    Ok(())
 }
 
 pub async fn timed(what: &str, calls: usize, mut call: impl AsyncFnMut() -> Result<()>) -> Result<Latency> {
@@ -75,7 +35,7 @@ pub fn percentile(sorted: &[Duration], percent: usize) -> f64 {
 }
 
 pub fn print(latencies: &[Latency]) {
-    println!("\nCommands and API calls, one after another\n");
+    println!("\nAPI calls, one after another\n");
     println!("{:<36} {:>6} {:>9} {:>9}", "call", "calls", "p50 ms", "p99 ms");
     for Latency { what, calls, p50_ms, p99_ms } in latencies {
         println!("{what:<36} {calls:>6} {p50_ms:>9.1} {p99_ms:>9.1}");

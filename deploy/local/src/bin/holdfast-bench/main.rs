@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Measures Holdfast on this machine: payments compared with those of an ordinary node, payments with one signer and
-/// with two, API calls, and the time from kill -9 of the leader to the next settled payment. With --soak, it makes
+/// with two, and the time from kill -9 of the leader to the next settled payment. With --soak, it makes
 /// payments at a steady rate, measures memory and disk growth meanwhile, and then measures takeovers.
 #[derive(Debug, Parser)]
 struct Arguments {
@@ -93,8 +93,6 @@ enum Part {
     Fronts,
     /// Round trips of a payment to the signer and to Postgres
     Trips,
-    /// The command line and the API
-    Calls,
     /// Kills of the leader
     Takeovers,
     /// Takeovers, payments, calls and memory of a node with a year behind it. Only if you name it
@@ -127,7 +125,7 @@ async fn run(arguments: Arguments) -> Result<()> {
 }
 
 async fn measure_all(arguments: &Arguments, report: &mut Report) -> Result<()> {
-    if [Part::Payments, Part::Calls, Part::Takeovers].into_iter().any(|part| arguments.wants(part)) {
+    if [Part::Payments, Part::Takeovers].into_iter().any(|part| arguments.wants(part)) {
         let mut builder = Deployment::builder().replicas(2).counterparties(&network::NAMES);
         builder = builder.in_memory(&network::IN_MEMORY).settings(network::SETTINGS).progress(say);
         if let Some(folder) = &arguments.folder {
@@ -185,11 +183,6 @@ async fn measure(deployment: &Deployment, arguments: &Arguments, report: &mut Re
         say("payments through our node, and the same through the ordinary one");
         report.payments = payments::measure(&network, Duration::from_secs(arguments.seconds)).await?;
         report::print_payments(&report.payments);
-    }
-    if arguments.wants(Part::Calls) {
-        say("commands and API calls");
-        report.latencies = latency::measure(deployment).await?;
-        latency::print(&report.latencies);
     }
     for &channels in arguments.channels.iter().filter(|_| arguments.wants(Part::Takeovers)) {
         say(&format!("takeover with {channels} channels"));

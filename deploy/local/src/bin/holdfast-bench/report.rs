@@ -9,7 +9,6 @@ use serde::Serialize;
 use crate::{
     aged::{Aged, ages::Age},
     fronts::Figures,
-    latency::Latency,
     payments::{Comparison, Rate},
     signers::Setup,
     soak::Soak,
@@ -27,7 +26,6 @@ pub struct Report {
     pub takeovers: Vec<Takeovers>,
     pub aged: Vec<Aged>,
     pub ages: Vec<Age>,
-    pub latencies: Vec<Latency>,
     pub soak: Option<Soak>,
 }
 
@@ -54,7 +52,6 @@ impl Report {
             takeovers: Vec::new(),
             aged: Vec::new(),
             ages: Vec::new(),
-            latencies: Vec::new(),
             soak: None,
         }
     }
