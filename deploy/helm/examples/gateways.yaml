@@ -1,6 +1,6 @@
 # Add this to either of the other examples, if machines.toml has gateways and its webhook.
 gateways:
-  image: registry.example/holdfast-gateway:0.9.0
+  image: registry.example/holdfast-gateway:0.10.0
   operatorSecret: gateway-tls
   filesSecret: gateway-files
 networkPolicy:

@@ -12,9 +12,9 @@ tls:
 peers:
   announce: [203.0.113.1:9735]
 replicas:
-  image: registry.example/holdfast-node:0.9.0
+  image: registry.example/holdfast-node:0.10.0
 fronts:
-  image: registry.example/holdfast-front:0.9.0
+  image: registry.example/holdfast-front:0.10.0
 networkPolicy:
   signers: [ipBlock: {cidr: 10.0.1.0/24}]
   bitcoind: [ipBlock: {cidr: 10.0.2.0/24}]

@@ -11,10 +11,10 @@ tls: {replicaSecret: replica-tls, frontSecret: front-tls}
 peers:
   announce: [203.0.113.2:9735]
 replicas:
-  image: registry.example/holdfast-node:0.9.0
+  image: registry.example/holdfast-node:0.10.0
   count: 2
 fronts:
-  image: registry.example/holdfast-front:0.9.0
+  image: registry.example/holdfast-front:0.10.0
   autoscaling: {enabled: false}
 networkPolicy:
   signers: [ipBlock: {cidr: 10.0.1.0/24}]
