@@ -138,7 +138,7 @@ impl crate::signer::v1::Progress {
 }
 
 /// The rules with a limit that an operator can let a request exceed. A channel waits if one of them refuses, so replicas
-/// must know a new one before a signer applies it. Only signers of version 0.8 apply `htlc-fees` and `penalty`.
+/// must know a new one before a signer applies it.
 pub const LIMIT_RULES: &[&str] = &[
     "balance",
     "commitment-feerate",
@@ -146,7 +146,6 @@ pub const LIMIT_RULES: &[&str] = &[
     "dust-exposure",
     "funding-max",
     "htlc-expiry",
-    "htlc-fees",
     "loss-bound",
     "lost-channel",
     "onchain-fee",
@@ -154,7 +153,6 @@ pub const LIMIT_RULES: &[&str] = &[
     "payment-covered",
     "payment-expiry",
     "payment-preimage",
-    "penalty",
 ];
 
 /// A refusal names this command if an operator can let the request pass.

@@ -65,7 +65,6 @@ impl Command {
             Self::Set { file, signers } => {
                 let request = v1::SetPolicyRequest { policy: Some(File::load(&file)?), remove: String::new() };
                 let (signers, _) = signers.find(connection, false).await?;
-                must_have_bounds(&signers).await?;
                 signers.on_any(request, async |mut c, request| c.set_policy(request).await).await.map_err(failure)?;
                 signers
             }
@@ -80,17 +79,6 @@ impl Command {
         let text = policy.as_ref().map_or_else(|| "there is no approval policy".to_owned(), File::text);
         Ok(Output::ok(json!({ "policy": policy }), text))
     }
-}
-
-/// A signer of version 0.8 may run without a bound, and then cannot enforce a policy.
-async fn must_have_bounds(signers: &Signers) -> Result<(), Failure> {
-    for (endpoint, status) in signers.statuses().await {
-        if status.is_ok_and(|status| status.loss.is_none_or(|loss| loss.bound_sat.is_none())) {
-            return Err(Failure::new(Exit::Config, format!("signer {endpoint} has no daily loss limit"))
-                .hint("upgrade every signer first"));
-        }
-    }
-    Ok(())
 }
 
 pub async fn get(signers: &Signers) -> Result<v1::GetPolicyResponse, Failure> {
