@@ -310,7 +310,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             signer.expect(&asks);
         }
         let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
-        // The monitor has applied such an update, but with an error. Release 0.4 would not load it as an update.
+        // The monitor has applied such an update, but with an error, so the whole monitor is stored instead.
         let is_refused = changes_commitments(&bytes) && !is_open(monitor);
         let (is_due, is_folded) = (self.is_whole_due(stored), !is_refused && self.is_folded(stored));
         let write = if (is_refused || is_due && !is_folded) && self.has_room() {

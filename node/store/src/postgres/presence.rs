@@ -1,7 +1,7 @@
 //! Lets the replicas' processes show each other who they are and how they are set up. Nothing here decides who leads.
 //!
 //! Each fact is a shared advisory lock of the reading session: its first key says which fact, and its second has the
-//! value. That writes nothing, needs no term, and ends with the session. Version 0.7 holds no such locks, and ignores them.
+//! value. That writes nothing, needs no term, and ends with the session.
 
 use std::{
     collections::BTreeMap,

@@ -121,7 +121,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     assert!(stored.is_open() && !stored.may_be_sent(), "the signers must first learn that older databases are behind");
     assert_eq!(answer, Err(Error::refused("wallet", "")));
 
-    // A leader of release d57b3a5 has sent this one.
+    // A leader of version 0.3 has sent this one.
     world.keep_withdrawal("sent");
     world.store.invoices.keys.lock().unwrap().insert("sent".into(), KeyRow { request, payment_id: [1; 32] });
     let cancel = v1::CancelWithdrawalRequest { idempotency_key: "sent".into() };

@@ -1,7 +1,7 @@
 //! The highest fee rate for the commitments of a peer's channel.
 //!
-//! Signers without a bound count the fees of a higher rate as lost (`penalty`, `htlc-fees`), and those with a bound hold a busy
-//! channel (`commitment-feerate`). So a peer may go beyond it only as far as the market does.
+//! The signers hold a busy channel whose rate is higher (`commitment-feerate`). So a peer may go beyond it only as far as the
+//! market does.
 
 use holdfast_proto::closing::weight::commitment as weight;
 use lightning::chain::chaininterface::{ConfirmationTarget, FeeEstimator};
