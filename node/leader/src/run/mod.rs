@@ -163,6 +163,10 @@ impl LightningNode {
 
     /// Blocks while the signer is unavailable.
     pub fn sign_message(&self, request: v1::SignMessageRequest) -> Result<v1::SignMessageResponse, Error> {
+        if self.calls.must_sign().is_err() {
+            // The last poll may be older than a resume.
+            self.calls.set_paused(self.keys.paused_by()?);
+        }
         self.calls.must_sign()?;
         let signature = self.keys.message_signature(request.message, signed_order(&request.order)?)?;
         Ok(v1::SignMessageResponse { signature })
