@@ -266,10 +266,12 @@ async fn a_function_in_a_query_sees_only_the_rows_of_the_view() {
 /// Connects with the role that docs/reference/sql.md creates.
 async fn reporting(server: &Server) -> Client {
     let page = std::fs::read_to_string(page()).unwrap();
+    // CloudNativePG creates its databases like this.
+    server.admin().await.batch_execute("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC").await.unwrap();
     for block in ["role", "grants"] {
         let (_, sql) = page.split_once(&format!("```sql {block}\n")).expect("docs/reference/sql.md has the block");
         let (sql, _) = sql.split_once("```").unwrap();
-        server.admin().await.batch_execute(sql).await.unwrap();
+        server.admin().await.batch_execute(&sql.replace("DATABASE holdfast", "DATABASE postgres")).await.unwrap();
     }
     let url = format!("host=127.0.0.1 port={} user=reporting dbname=postgres", server.port);
     let (client, connection) = tokio_postgres::connect(&url, NoTls).await.unwrap();
