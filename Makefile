@@ -217,9 +217,7 @@ upgrade-test: bitcoind build
 
 release-fixtures: bitcoind
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(DEPLOYMENTS) --ignored upgrades::write
-	old=$$($(OLD_SOURCES)) && \
-		$(CARGO) check --locked --package holdfast-proto --manifest-path $$old/Cargo.toml --target-dir $$old/target && \
-		HOLDFAST_RELEASE=$$old $(CARGO) test --workspace --test interface -- --ignored
+	old=$$($(OLD_SOURCES)) && HOLDFAST_RELEASE=$$old $(CARGO) test --workspace --test interface -- --ignored
 
 # Starts no new history after the time is up. Plays THREADS of each kind at once, and each line names its seed.
 histories: system bitcoind build
@@ -312,6 +310,11 @@ gateway-test: system bitcoind build
 	HOLDFAST_KILLS=$(or $(KILLS),20) $(DEPLOYMENTS) --include-ignored --nocapture gateways::clients:: gateways::schema:: gateways::whole_graph::
 	HOLDFAST_ROUNDS=$(or $(ROUNDS),40) $(DEPLOYMENTS) --nocapture gateways::history::
 	$(INTEROP) gateway::
+
+# Lists the fields of LND's requests that the gateway lacks.
+.PHONY: lnd-fields
+lnd-fields: system
+	LND_SOURCE=$(abspath $(LND_SOURCE)) $(CARGO) test --workspace --bin holdfast-gateway -- --ignored lnd_has_no_field
 
 # Building the examples also checks them, with tsc and go vet.
 .PHONY: examples-test
