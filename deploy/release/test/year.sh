@@ -44,7 +44,10 @@ admit_the_gateway() {
   sed -i '/^admin = /a gateway = "spend"' /etc/holdfast/node.toml
 }
 
-gateway_pays() { gateway /holdfast/v1/payments/invoice --data "{\"invoice\": \"$(shop invoice create "$1" payout)\"}"; }
+gateway_pays() {
+  gateway /holdfast/v1/payments/invoice --header "Idempotency-Key: $(cat /proc/sys/kernel/random/uuid)" \
+    --data "{\"invoice\": \"$(shop invoice create "$1" payout)\"}"
+}
 
 cap_holds() {
   await_channel
