@@ -83,7 +83,7 @@ read_machine() {
     fi
   fi
   [[ $restore == false || $purpose == node ]] ||
-    die 64 "an archive lacks the guard's newest signatures: see 'The signer database has lost records' in docs/how-to/recover.md"
+    die 64 "an archive lacks the guard's newest signatures: see 'The guard has lost records' in docs/how-to/recover.md"
   # Debian resolves a machine's own name to a loopback address, so a name cannot say where to listen.
   listen=0.0.0.0
   if is_ip "$host"; then

@@ -55,7 +55,7 @@ impl NodeMetrics {
         registry.register("forwards_fee_msat", "Fees earned by forwarding, in msat", self.forward_fees_msat.clone());
         registry.register(
             "forwards_refused",
-            "Forwards failed back: disabled, blocked, share, amount, balance, failures, or no headroom at the signer",
+            "Forwards failed back: disabled, burn, blocked, share, amount, balance, failures, or no room at the signer",
             self.forwards_refused.clone(),
         );
         registry.register(

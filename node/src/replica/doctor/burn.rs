@@ -9,7 +9,7 @@ const BURN_LIMIT: Check = Check {
     severity: Note,
     risk: "further payments through this channel fail, because its peer could burn them as the fee of an old commitment",
     remedy: "close it cooperatively, and ask the peer for a new one. Or, if you trust the peer, add it to \
-        channels.burn_exempt_peers: docs/how-to/channels.md",
+        channels.burn_exempt_peers: docs/how-to/channels.md#the-burn-limit",
 };
 
 pub(super) fn judge(balance: &StrandedBalance) -> Finding {
