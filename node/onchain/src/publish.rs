@@ -211,7 +211,12 @@ impl Onchain {
                 // Random, because a key that a client has taken would fail the commit.
                 let request = self.keys.get_secure_random_bytes();
                 let key = format!("{prefix}bumped:{}", hex::encode(request));
-                self.calls.queue().effect(Effect::PaymentKey { key, request, payment_id: txid.to_byte_array() });
+                self.calls.queue().effect(Effect::PaymentKey {
+                    key,
+                    request,
+                    payment_id: txid.to_byte_array(),
+                    is_attempt: false,
+                });
             }
             let parent = parent.and_then(|parent| self.wallet.transaction(parent));
             self.broadcaster.broadcast_transactions(&Vec::from_iter(parent.iter().chain([tx])));

@@ -245,19 +245,30 @@ COMMENT ON COLUMN holdfast_public.deposits.block_hash IS 'The hash of that block
 COMMENT ON COLUMN holdfast_public.deposits.first_at IS 'When it was first seen.';
 COMMENT ON COLUMN holdfast_public.deposits.updated_at IS 'When it last changed.';
 
+-- An invoice of ours can have the id of an outbound payment, and so its key can too. If a key does not say which it is, one from
+-- the commit of an inbound payment is that invoice's, unless an attempt began in that commit as well. Then the attempt's key
+-- is the one whose request is that BOLT 11 invoice. For any other payment, both count, so that neither allows a refund.
+CREATE OR REPLACE VIEW holdfast.attempt_keys AS
+SELECT k.key, k.payment_id, k.at, k.failed_attempt FROM holdfast.payment_keys k
+WHERE COALESCE(k.is_attempt,
+    -- With `i.direction = 'inbound'`, Postgres would read all inbound payments if its statistics take them for rare.
+    NOT EXISTS (SELECT FROM holdfast.payments i
+        WHERE i.payment_id = k.payment_id AND i.direction <> 'outbound' AND i.created_at = k.at OFFSET 0)
+    OR k.key !~ '^scope:[^:]+:invoice:' AND EXISTS (
+        SELECT FROM holdfast.payments p, LATERAL jsonb_populate_record(p, COALESCE(k.failed_attempt, '{}')) AS a
+        WHERE p.payment_id = k.payment_id AND p.direction <> 'inbound' AND a.created_at = k.at
+            AND (a.invoice IS NULL OR k.request = sha256(
+                int8send(6) || 'bolt11'::bytea || int8send(32) || k.payment_id || int8send(8) || int8send(a.amount_msat)))
+        OFFSET 0));
+COMMENT ON VIEW holdfast.attempt_keys IS 'The keys that belong to an attempt to pay. Join it with the outbound payments.';
+
 CREATE OR REPLACE VIEW holdfast_public.payment_attempts AS
-WITH paying AS NOT MATERIALIZED (
-    -- If the node pays its own invoice, the key that created the invoice has the same payment id.
-    SELECT k.key, k.payment_id, k.at, k.failed_attempt FROM holdfast.payment_keys k
-    WHERE NOT EXISTS (SELECT FROM holdfast.payments i
-        WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)
-)
 SELECT k.key AS idempotency_key, encode(a.payment_id, 'hex') AS payment_id, a.status, a.amount_msat, a.fee_msat,
        encode(a.preimage, 'hex') AS preimage, a.failure, a.label, k.at AS ordered_at, a.updated_at
-FROM paying k
+FROM holdfast.attempt_keys k
 JOIN holdfast.payments p ON p.payment_id = k.payment_id AND p.direction = 'outbound',
 LATERAL jsonb_populate_record(p, COALESCE(k.failed_attempt, '{}')) AS a
-WHERE a.status = 'failed' OR NOT EXISTS (SELECT FROM paying later
+WHERE a.status = 'failed' OR NOT EXISTS (SELECT FROM holdfast.attempt_keys later
     WHERE later.payment_id = k.payment_id AND later.failed_attempt IS NULL AND (later.at, later.key) > (k.at, k.key));
 COMMENT ON VIEW holdfast_public.payment_attempts IS 'Sent payments, with one row for each idempotency key. Book your withdrawals from this view.';
 COMMENT ON COLUMN holdfast_public.payment_attempts.idempotency_key IS 'The key under which the payment, or its last part, was ordered.';

@@ -152,7 +152,7 @@ impl Memory {
                     }
                 }
                 Effect::PaymentPart(part) => drop(self.parts.entry(part.part_id).or_insert_with(|| part.clone())),
-                Effect::PaymentKey { key, request, payment_id } => {
+                Effect::PaymentKey { key, request, payment_id, .. } => {
                     let row = KeyRow { request: *request, payment_id: *payment_id };
                     self.invoices.keys.lock().unwrap().insert(key.clone(), row);
                 }

@@ -79,7 +79,7 @@ impl Withdrawal {
     /// Uses up the key of a failed one, so that a repeat is still refused after its record has been deleted.
     pub(crate) fn close_key(&self) -> Effect {
         let mark = failure_mark(&self.request);
-        Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark }
+        Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark, is_attempt: false }
     }
 
     pub fn is_open(&self) -> bool {

@@ -363,7 +363,7 @@ impl Sending {
         let (id, queue) = (row.payment_id, self.calls.queue());
         queue.stage(Effect::Payment(row));
         if let Some(key) = outgoing.key.clone() {
-            queue.stage(key.stands_for(id));
+            queue.stage(key.stands_for_attempt(id));
         }
         self.accepted.put(locked, id, Entry { commit: queue.next_commit(), ..entry });
     }
@@ -388,7 +388,7 @@ impl Sending {
         let Some(scope) = Scope::of_key(&key.key) else { return };
         let random = hex::encode(self.keys.get_secure_random_bytes());
         let key = Key { key: format!("{}refused:{random}", scope.prefix(v1::OwnedKind::Spend)), ..key.clone() };
-        self.calls.queue().effect(key.stands_for(outgoing.row.payment_id));
+        self.calls.queue().effect(key.stands_for_attempt(outgoing.row.payment_id));
     }
 
     /// Waits until the row of this payment shows the calls that have reached the node.

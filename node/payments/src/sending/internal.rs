@@ -59,7 +59,7 @@ impl Sending {
             queue.effect(Effect::Payment(PaymentChange { amount_msat: sent.amount_msat, preimage, ..received }));
             queue.effect(Effect::Payment(PaymentChange { status, fee_msat: Some(0), preimage, ..sent }));
             if let Some(key) = outgoing.key.clone() {
-                queue.effect(key.stands_for(hash));
+                queue.effect(key.stands_for_attempt(hash));
             }
             self.receiving.arrivals.end(locked, hash);
             tracing::info!(payment_hash = hex::encode(hash), "paid an invoice of ours internally");

@@ -327,7 +327,7 @@ impl Sending {
             ..row(PaymentStatus::Pending)
         }));
         if let Some(key) = key {
-            self.calls.queue().effect(key.stands_for(id));
+            self.calls.queue().effect(key.stands_for_attempt(id));
         }
         self.accepted.put(locked, id, entry);
     }

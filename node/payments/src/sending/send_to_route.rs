@@ -159,7 +159,7 @@ impl Sending {
         shares.push(Share { request: outgoing.fingerprint(), ..share });
         queue.stage(Effect::Payment(PaymentChange { amount_msat: Some(amount_msat), ..outgoing.row.clone() }));
         if let Some(key) = outgoing.key.clone() {
-            queue.stage(key.stands_for(id));
+            queue.stage(key.stands_for_attempt(id));
         }
         self.accepted.put(locked, id, Entry { commit: queue.next_commit(), due: Some(Instant::now()), ..entry });
         Ok(())

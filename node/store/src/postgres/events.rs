@@ -66,18 +66,15 @@ const SPAN: &str = "SELECT p.through, GREATEST(p.through, (SELECT max(sequence) 
 // One statement, so that events and range match. Subqueries hide the parameters, or Postgres would plan it for each page.
 //
 // A payment's key is written after its row, and so after its first event. The sequence of the row identifies an attempt,
-// because each retry gets a new one. Two kinds of keys have the payment's id, but began no attempt: the one that records
-// the scope of a refusal, and the one that created an invoice which the node pays itself.
+// because each retry gets a new one. The key that records the scope of a refusal is not a client's, so no event shows it.
 const PAGE: &str = "SELECT p.through, GREATEST(p.through, (SELECT max(sequence) FROM holdfast.events)),
     e.sequence, (extract(epoch FROM e.at) * 1000)::bigint, e.topic, e.event, e.subject,
     CASE WHEN e.topic = 'payment' AND e.subject->>'direction' = 'outbound' THEN (
-        SELECT k.key FROM holdfast.payment_keys k
+        SELECT k.key FROM holdfast.attempt_keys k
         JOIN holdfast.payments sent ON sent.payment_id = k.payment_id AND sent.direction = 'outbound'
         WHERE k.payment_id = decode(e.subject->>'payment_id', 'hex')
             AND COALESCE(k.failed_attempt->>'sequence', sent.sequence::text) = e.subject->>'sequence'
             AND k.key !~ '^scope:[^:]+:spend:refused:[0-9a-f]{64}$'
-            AND NOT EXISTS (SELECT FROM holdfast.payments i
-                WHERE i.payment_id = k.payment_id AND i.direction = 'inbound' AND i.created_at = k.at)
         ORDER BY k.at DESC, k.key DESC LIMIT 1) END
     FROM holdfast.events_pruned p
     LEFT JOIN LATERAL (

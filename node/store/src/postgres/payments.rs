@@ -201,14 +201,10 @@ const PAYMENT: &str =
     direction = 'inbound' AND status = 'succeeded' AND settle_sequence IS NULL
         AND EXISTS (SELECT FROM holdfast.awaited_receipts AS awaited (id) WHERE awaited.id = payment_id)";
 
-/// If the node pays its own invoice, the key that created the invoice has the same payment id.
-///
-/// With `i.direction = 'inbound'`, Postgres would read all inbound payments if its statistics take them for rare.
-const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.payment_keys k
+const ATTEMPT: &str = "SELECT attempt.* FROM holdfast.attempt_keys k
     JOIN holdfast.payments p ON p.payment_id = k.payment_id AND p.direction = 'outbound',
     LATERAL jsonb_populate_record(p, COALESCE(k.failed_attempt, '{}')) AS attempt
-    WHERE k.key = asked.key AND NOT EXISTS (SELECT FROM holdfast.payments i
-        WHERE i.payment_id = k.payment_id AND i.direction <> 'outbound' AND i.created_at = k.at)";
+    WHERE k.key = asked.key";
 
 /// A later page begins after the payment with sequence `last`.
 fn settled_after(after: u64, last: Option<u64>) -> String {

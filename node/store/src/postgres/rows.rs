@@ -113,11 +113,12 @@ fn effect(effect: &Effect) -> Value {
             "receipts": Vec::from_iter(receipts.iter().map(receipt)),
             "announced": Vec::from_iter(announced.iter().map(|hash| bytea(hash))),
         }),
-        Effect::PaymentKey { key, request, payment_id } => json!({
+        Effect::PaymentKey { key, request, payment_id, is_attempt } => json!({
             "effect": "payment-key",
             "key": key,
             "request": bytea(request),
             "payment_id": bytea(payment_id),
+            "is_attempt": is_attempt,
         }),
         Effect::KeyReleased { key } => json!({ "effect": "key-released", "key": key }),
         Effect::CommitsLost => json!({ "effect": "commits-lost" }),

@@ -64,7 +64,7 @@ async fn assert_each_label_finds_its_payment(reader: &PgReader, encoding: &str) 
 }
 
 fn key(key: &str, id: u8) -> Batch {
-    let effect = Effect::PaymentKey { key: key.into(), request: [id; 32], payment_id: [id; 32] };
+    let effect = Effect::PaymentKey { key: key.into(), request: [id; 32], payment_id: [id; 32], is_attempt: true };
     Batch { effects: vec![effect], ..Batch::default() }
 }
 

@@ -21,7 +21,7 @@ fn paid(hash: u8, direction: Direction, status: PaymentStatus) -> Effect {
 }
 
 /// All events after `after`, as "topic event", in pages of three.
-async fn read(reader: &PgReader, after: u64) -> Vec<EventRow> {
+pub async fn read(reader: &PgReader, after: u64) -> Vec<EventRow> {
     let mut all: Vec<EventRow> = Vec::new();
     loop {
         let after = all.last().map_or(after, |event| event.sequence);
@@ -137,7 +137,7 @@ async fn p2_p3_a_repeated_batch_has_its_events_once_and_a_refused_one_has_none()
     let told = names(&read(&reader, 0).await);
     assert_eq!(told, ["leader elected", "payment created", "payment created", "payment created"]);
     // The good effects of a batch are lost with the bad one.
-    let key = |payment_id| Effect::PaymentKey { key: "k".into(), request: [1; 32], payment_id };
+    let key = |payment_id| Effect::PaymentKey { key: "k".into(), request: [1; 32], payment_id, is_attempt: true };
     store.commit(&batch([key([1; 32])])).await.unwrap();
     let refused = store.commit(&batch([paid(4, OUT, PaymentStatus::Pending), key([4; 32])])).await;
     assert!(matches!(refused, Err(CommitError::Refused(_))), "{refused:?}");

@@ -4,6 +4,7 @@ mod rounds;
 
 use std::time::Duration;
 
+use bitcoin::hashes::{Hash, sha256};
 use holdfast_model::{
     Batch, CommitError, Direction, Effect, KeyRow, PartHop, PaymentChange, PaymentFilter, PaymentKind, PaymentPart,
     PaymentRow, PaymentStatus, ReadError, Store,
@@ -18,7 +19,7 @@ fn batch(effects: Vec<Effect>) -> Batch {
 }
 
 fn key(name: &str, request: u8, payment: u8) -> Effect {
-    Effect::PaymentKey { key: name.into(), request: [request; 32], payment_id: [payment; 32] }
+    Effect::PaymentKey { key: name.into(), request: [request; 32], payment_id: [payment; 32], is_attempt: true }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -112,6 +113,38 @@ async fn each_key_keeps_the_outcome_of_its_own_attempt() {
         assert_eq!((paid.status, paid.invoice.as_deref(), paid.label.as_deref()), (Succeeded, invoice, label));
         let first = reader.attempt(&id.to_string()).await.unwrap().unwrap();
         assert_eq!((first.status, first.label.as_deref()), (Failed, Some("order")));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p5_a_key_finds_its_payment_although_an_invoice_with_that_hash_is_in_the_same_commit() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (reader, admin) = (PgReader::new(server.config()), server.admin().await);
+    let sent = payment(1, Direction::Outbound, PaymentStatus::Pending);
+    let sent = PaymentChange { amount_msat: Some(5000), invoice: Some("lnbc1".into()), ..sent };
+    // What a leader hashes for that payment: each part after its length.
+    let parts: [&[u8]; 3] = [b"bolt11", &[1; 32], &5000_u64.to_be_bytes()];
+    let asked: Vec<u8> = parts.iter().flat_map(|it| [&(it.len() as u64).to_be_bytes(), *it].concat()).collect();
+    let request = sha256::Hash::hash(&asked).to_byte_array();
+    let effects = vec![
+        Effect::Payment(payment(1, Direction::Inbound, PaymentStatus::Pending)),
+        Effect::PaymentKey { key: "wants".into(), request: [7; 32], payment_id: [1; 32], is_attempt: false },
+        Effect::Payment(sent),
+        Effect::PaymentKey { key: "pays".into(), request, payment_id: [1; 32], is_attempt: true },
+    ];
+    store.commit(&batch(effects)).await.unwrap();
+
+    for written_by in ["this version", "0.9"] {
+        let found = reader.attempt("pays").await.unwrap().map(|row| row.amount_msat);
+        assert_eq!((found, reader.attempt("wants").await.unwrap()), (Some(Some(5000)), None), "{written_by}");
+        let listed =
+            admin.query_one("SELECT idempotency_key FROM holdfast_public.payment_attempts", &[]).await.unwrap();
+        assert_eq!(listed.get::<_, &str>(0), "pays", "{written_by}");
+        let events = crate::events::read(&reader, 0).await;
+        let keys: Vec<_> = events.iter().filter_map(|event| event.subject["idempotency_key"].as_str()).collect();
+        assert_eq!(keys, ["pays"], "{written_by}");
+        admin.batch_execute("UPDATE holdfast.payment_keys SET is_attempt = NULL").await.unwrap();
     }
 }
 

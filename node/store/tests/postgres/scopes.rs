@@ -28,7 +28,7 @@ impl History {
     fn key(&mut self, number: u32, scope: &'static str, kind: &'static str, id: u8) -> Effect {
         let key = format!("scope:{scope}:{kind}:{number}");
         self.keys.insert(key.clone(), (scope, kind, id));
-        Effect::PaymentKey { key, request: [0; 32], payment_id: [id; 32] }
+        Effect::PaymentKey { key, request: [0; 32], payment_id: [id; 32], is_attempt: kind == "spend" }
     }
 
     /// Keys and payments come in any order, and share their few ids. Failures are retried.
@@ -128,6 +128,7 @@ async fn a_scope_lists_what_its_keys_and_offers_give_it_also_after_the_migration
 
     let schema_37 = "DROP TABLE holdfast.scoped_payments;
         DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
+        ALTER TABLE holdfast.payment_keys DROP COLUMN is_attempt CASCADE;
         DELETE FROM holdfast.schema_addition WHERE version >= 38";
     server.admin().await.batch_execute(schema_37).await.unwrap();
     migrate(&server.config()).await.unwrap();

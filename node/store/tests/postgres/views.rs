@@ -186,7 +186,8 @@ async fn p2_public_rows_are_written_in_the_same_transaction_as_the_state() {
     let others = client
         .query(
             "SELECT DISTINCT view_name::text, table_name::text FROM information_schema.view_table_usage
-             WHERE view_schema = 'holdfast_public' AND (table_schema <> 'holdfast' OR NOT table_name = ANY ($1))
+             WHERE (view_schema = 'holdfast_public' OR view_name = 'attempt_keys') AND table_name <> 'attempt_keys'
+               AND (table_schema <> 'holdfast' OR NOT table_name = ANY ($1))
                AND view_name NOT IN ('cluster', 'leadership_history', 'takeover_phases')",
             &[&tables.as_slice()],
         )

@@ -29,9 +29,12 @@ impl Values {
                 })),
                 announced: Vec::from_iter(self.maybe(Self::id)),
             },
-            Effect::Receipts { .. } => {
-                Effect::PaymentKey { key: self.key(), request: self.fresh_id(), payment_id: self.id() }
-            }
+            Effect::Receipts { .. } => Effect::PaymentKey {
+                key: self.key(),
+                request: self.fresh_id(),
+                payment_id: self.id(),
+                is_attempt: self.0.bool(),
+            },
             Effect::PaymentKey { key, .. } => {
                 Effect::KeyReleased { key: if self.0.u8(..4) == 0 { key.clone() } else { self.key() } }
             }
