@@ -53,6 +53,7 @@ impl Onchain {
                     }
                 }
             }
+            KeyUse::Free if self.calls.conflict_on_other_rail(&key.key).await?.is_some() => KeyFact::Taken,
             KeyUse::Free | KeyUse::Waited if record.as_ref().is_none_or(|it| it.request == hash) => KeyFact::Unused,
             _ => KeyFact::Taken,
         };

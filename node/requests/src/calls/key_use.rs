@@ -162,6 +162,32 @@ pub async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), E
     }
 }
 
+/// Returns what a gateway makes of a scope's key if its client pays in the other way: on chain instead of over Lightning, or
+/// the reverse. A key without a scope has only one spelling.
+pub(super) fn on_other_rail(key: &str) -> Option<String> {
+    let scope = Scope::of_key(key)?;
+    let rails = [(OwnedKind::Spend, OwnedKind::Transaction), (OwnedKind::Transaction, OwnedKind::Spend)];
+    let (_, other) = rails.into_iter().find(|(own, _)| key.starts_with(&scope.prefix(*own)))?;
+    Some(Scope::as_kind(key, other))
+}
+
+pub(super) async fn conflict_on_other_rail(
+    kv: &BufferedKv,
+    reader: &dyn Reader,
+    key: &str,
+) -> Result<Option<Error>, Error> {
+    let Some(other) = on_other_rail(key) else { return Ok(None) };
+    match KeyUse::read(kv, reader, &other).await? {
+        KeyUse::Free => Ok(None),
+        used => used.conflict(reader, &other).await.map(Some),
+    }
+}
+
+/// The name under which calls with this key take turns. It is the same for both rails.
+pub(super) fn turn_name(key: &str) -> String {
+    Scope::as_kind(key, OwnedKind::Transaction)
+}
+
 /// The error for a request whose key belongs to another, under which nothing is paid.
 pub fn taken() -> Error {
     Error::misuse("idempotency_key", "was used for another request")

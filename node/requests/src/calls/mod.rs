@@ -255,11 +255,16 @@ impl Calls {
     {
         self.confirm_pause().await;
         let (kv, reader) = (self.kv.clone(), self.reader.clone());
-        let turn = key.as_ref().map(|key| key.key.clone());
+        let turn = key.as_ref().map(|key| key_use::turn_name(&key.key));
         let whole = async move {
             let Some(key) = key else { return work(Asked::Now(None)).await };
-            let asked = match KeyUse::read(&kv, &*reader, &key.key).await? {
-                KeyUse::Free => Asked::Now(Some(key)),
+            let elsewhere = Box::pin(key_use::conflict_on_other_rail(&kv, &*reader, &key.key));
+            let (used, elsewhere) = tokio::join!(KeyUse::read(&kv, &*reader, &key.key), elsewhere);
+            let asked = match used? {
+                KeyUse::Free => match elsewhere? {
+                    Some(conflict) => return Err(conflict),
+                    None => Asked::Now(Some(key)),
+                },
                 KeyUse::Done(row) if key.matches(row.request) => Asked::Before(row.payment_id),
                 KeyUse::Pending(pending) if pending.serves(&key) => return Err(pending.error()),
                 other if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
@@ -278,11 +283,16 @@ impl Calls {
         key: Option<&Key>,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        self.turns.see_through(key.map(|key| key.key.as_str()), work).await
+        self.turns.see_through(key.map(|key| key_use::turn_name(&key.key)).as_deref(), work).await
     }
 
     pub async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
         KeyUse::read(&self.kv, &*self.reader, key).await
+    }
+
+    /// Returns the error for a new request under a scope's key that its client has used on the other rail.
+    pub async fn conflict_on_other_rail(&self, key: &str) -> Result<Option<Error>, Error> {
+        key_use::conflict_on_other_rail(&self.kv, &*self.reader, key).await
     }
 }
 

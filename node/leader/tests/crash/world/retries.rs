@@ -286,6 +286,26 @@ fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
 }
 
 #[test]
+fn p5_the_key_of_a_scope_pays_on_only_one_rail() {
+    let rule = |error: Error| MayBeDone::in_error(&error).map(|doubt| doubt.rule().to_owned());
+    let mut world = World::with_payee();
+    world.order_payment();
+    world.keep_withdrawal("scope:shop:transaction:first");
+    let (answer, status) = world.keysend(world.request("scope:shop:spend:first"));
+    assert_eq!((rule(answer.unwrap_err()).as_deref(), status), (Some(KEY_IN_USE), None));
+
+    assert_eq!(world.keysend(world.request("scope:shop:spend:second")).1, Some(Pending));
+    let mut withdraw = |key: &str| {
+        let request = v1::SendCoinsRequest { idempotency_key: key.into(), ..super::withdrawals::request() };
+        let onchain = world.ours.node.onchain.clone();
+        rule(world.witness(async move { onchain.send(Permit::for_test(), request).await }).unwrap_err())
+    };
+    assert_eq!(withdraw("scope:shop:transaction:second").as_deref(), Some(KEY_IN_USE));
+    // Another scope gets as far as the signers, which want an order.
+    assert_eq!(withdraw("scope:desk:transaction:second"), None);
+}
+
+#[test]
 fn a_payment_counts_as_two_updates_of_its_channel_under_any_leader() {
     let mut world = World::with_payee();
     let updates = |world: &World| -> u64 {
