@@ -24,9 +24,6 @@ use crate::{
     token::{self, Token, TokenKey},
 };
 
-/// Hex digits at the end of an id.
-const RANDOM: usize = 12;
-
 #[derive(clap::Subcommand)]
 pub enum Command {
     /// Make a macaroon and print it. Nothing stores it, so note its id, which goes to stderr
@@ -36,7 +33,7 @@ pub enum Command {
         #[command(flatten)]
         file: ConfigFile,
         /// The macaroon's id. The gateway's log names it with each payment
-        #[arg(value_parser = id)]
+        #[arg(value_parser = token::id::parse)]
         id: String,
     },
 }
@@ -111,6 +108,13 @@ impl Command {
                         folder.display()
                     );
                 }
+                if !token::id::is_checked(&TokenKey::load(&config.api.token_key).map_err(wrong_config)?, &id) {
+                    let why = format!(
+                        "{id} is revoked, but perhaps no macaroon has that id: it is mistyped, or from version 0.9 or earlier. \
+                         Compare it with the gateway's log, and check that the client is refused"
+                    );
+                    return Err((Exit::Data, why));
+                }
                 Ok(format!("revoked {id}\n").into_bytes().into())
             }
         }
@@ -139,21 +143,21 @@ impl New {
         let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
         let api = self.file.load()?.api;
         let random = holdfast_client::new_key().map_err(|error| (Exit::Software, error.to_string()))?;
+        let key = TokenKey::load(&api.token_key).map_err(wrong_config)?;
+        let right = match (self.preimages, self.screening) {
+            (true, _) => token::WITH_PREIMAGES,
+            (_, true) => token::FOR_SCREENING,
+            _ => "",
+        };
         let token = Token {
-            id: format!(
-                "{}-{}{}{}",
-                self.name,
-                &random[..RANDOM],
-                if self.preimages { token::WITH_PREIMAGES } else { "" },
-                if self.screening { token::FOR_SCREENING } else { "" }
-            ),
+            id: token::id::new(&key, &self.name, &random, right),
             role: self.role,
             expires: expires.transpose()?,
             payment_limit_msat: self.max_payment,
             daily_limit_msat: self.max_daily,
             scope: self.scope.clone(),
         };
-        let text = TokenKey::load(&api.token_key).and_then(|key| key.issue(&token)).map_err(wrong_config)?;
+        let text = key.issue(&token).map_err(wrong_config)?;
         let printed = self.for_client(&api, &text)?;
         // If this cannot be written, there is nowhere left to report it.
         let _ = writeln!(io::stderr(), "to revoke this macaroon, run: holdfast-gateway token revoke {}", token.id);
@@ -190,16 +194,5 @@ impl New {
             Client::Lncli => return Ok(bytes),
         };
         Ok((text + "\n").into_bytes().into())
-    }
-}
-
-/// Refuses a bare name, whose revocation would succeed and stop nobody.
-fn id(text: &str) -> Result<String, String> {
-    let is_random =
-        |end: &str| end.len() == RANDOM && end.bytes().all(|digit| matches!(digit, b'0'..=b'9' | b'a'..=b'f'));
-    let bare = [token::WITH_PREIMAGES, token::FOR_SCREENING].into_iter().find_map(|end| text.strip_suffix(end));
-    match bare.unwrap_or(text).rsplit_once('-') {
-        Some((name, end)) if is_random(end) && token::name(name).is_ok() => Ok(text.to_owned()),
-        _ => Err("must be the id that `token new` has printed, such as shop-3fa94c07d21e".into()),
     }
 }

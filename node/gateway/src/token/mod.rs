@@ -1,6 +1,7 @@
 //! Tokens: what they permit, and how they are made and verified. A token is a macaroon under a key that only the gateways
 //! have, so neither a replica nor the database can make one.
 
+pub mod id;
 mod macaroon;
 pub mod revoked;
 
