@@ -140,12 +140,10 @@ impl Onchain {
 
     /// Returns the error for a request whose key belongs to another.
     async fn key_conflict(&self, key: &str) -> Result<Error, Error> {
-        let used = self.calls.use_of(key).await?;
-        if matches!(used, KeyUse::Free)
-            && let Some(conflict) = self.calls.conflict_on_other_rail(key).await?
-        {
+        if let Some(conflict) = self.calls.conflict_on_other_rail(key).await? {
             return Ok(conflict);
         }
+        let used = self.calls.use_of(key).await?;
         if let KeyUse::Done(row) = &used
             && let first = Txid::from_byte_array(row.payment_id)
             && self.is_send(first)

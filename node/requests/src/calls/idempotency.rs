@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
 
-use super::{key_use::on_other_rail, sweep::sweep_if_full};
+use super::sweep::sweep_if_full;
 
 /// The earlier use of a request's key, if any.
 pub enum Asked {
@@ -53,12 +53,7 @@ impl Key {
 
     /// Fails for a key under which no money may begin to move. Call it only once you know that the request is no repeat.
     pub fn may_begin(&self, rail: Rail) -> Result<(), Error> {
-        ClientKey::parse(&self.key)?.must_be_unambiguous(rail)?;
-        // A withdrawal's prefix is longer. If only that makes a gateway hash the key, a withdrawal cannot find this payment.
-        if on_other_rail(&self.key).is_some_and(|other| on_other_rail(&other).as_ref() != Some(&self.key)) {
-            return Err(Error::misuse("idempotency_key", "is too long for its scope: choose one of at most 170 bytes"));
-        }
-        Ok(())
+        ClientKey::parse(&self.key)?.must_be_unambiguous(rail)
     }
 
     /// Also matches what an earlier release stored, which hashed `asked`. No other request may hash the same parts.
@@ -133,7 +128,6 @@ mod tests {
     use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
     use holdfast_commit::queue::CommitQueue;
-    use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
     use super::*;
 
@@ -144,20 +138,6 @@ mod tests {
         assert_ne!(key(&[b"a", b"bc"]), key(&[b"ab", b"c"]));
         assert_eq!(Key::parse("", &[]).unwrap(), None);
         assert!(Key::parse(&"k".repeat(257), &[]).is_err() && Key::parse("a\0", &[]).is_err());
-    }
-
-    #[test]
-    fn each_rail_finds_the_key_of_all_that_may_begin_on_the_other() {
-        let scope: Scope = "s".repeat(64).parse().unwrap();
-        for length in 1..=256 {
-            let [paying, sending] = [OwnedKind::Spend, OwnedKind::Transaction]
-                .map(|kind| Key::parse(&scope.key(kind, &"k".repeat(length)), &[]).unwrap().unwrap());
-            assert_eq!(on_other_rail(&paying.key).as_ref(), Some(&sending.key));
-            assert_eq!(sending.may_begin(Rail::Onchain), Ok(()));
-            let is_found = on_other_rail(&sending.key).as_ref() == Some(&paying.key);
-            assert_eq!(paying.may_begin(Rail::Lightning).is_ok(), is_found, "{length}");
-            assert!(is_found || length > 170, "{length}");
-        }
     }
 
     #[tokio::test]

@@ -164,23 +164,23 @@ pub async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), E
 
 /// Returns what a gateway makes of a scope's key if its client pays in the other way: on chain instead of over Lightning, or
 /// the reverse. A key without a scope has only one spelling.
-pub(super) fn on_other_rail(key: &str) -> Option<String> {
+fn on_other_rail(key: &str) -> Option<String> {
     let scope = Scope::of_key(key)?;
     let rails = [(OwnedKind::Spend, OwnedKind::Transaction), (OwnedKind::Transaction, OwnedKind::Spend)];
     let (_, other) = rails.into_iter().find(|(own, _)| key.starts_with(&scope.prefix(*own)))?;
     Some(Scope::as_kind(key, other))
 }
 
+/// Even a failure on the other rail allows no refund: version 0.9 may have paid this request after it, in lost commits.
 pub(super) async fn conflict_on_other_rail(
     kv: &BufferedKv,
     reader: &dyn Reader,
     key: &str,
 ) -> Result<Option<Error>, Error> {
     let Some(other) = on_other_rail(key) else { return Ok(None) };
-    match KeyUse::read(kv, reader, &other).await? {
-        KeyUse::Free => Ok(None),
-        used => used.conflict(reader, &other).await.map(Some),
-    }
+    let why = "this idempotency key was used for another request, which pays in the other way: over Lightning or on \
+               chain. Nothing more is paid: look that one up, and pay under a new key only if it has failed";
+    Ok((!matches!(KeyUse::read(kv, reader, &other).await?, KeyUse::Free)).then(|| in_use(why)))
 }
 
 /// The name under which calls with this key take turns. It is the same for both rails.

@@ -260,15 +260,13 @@ impl Calls {
             let Some(key) = key else { return work(Asked::Now(None)).await };
             let elsewhere = Box::pin(key_use::conflict_on_other_rail(&kv, &*reader, &key.key));
             let (used, elsewhere) = tokio::join!(KeyUse::read(&kv, &*reader, &key.key), elsewhere);
-            let asked = match used? {
-                KeyUse::Free => match elsewhere? {
-                    Some(conflict) => return Err(conflict),
-                    None => Asked::Now(Some(key)),
-                },
-                KeyUse::Done(row) if key.matches(row.request) => Asked::Before(row.payment_id),
-                KeyUse::Pending(pending) if pending.serves(&key) => return Err(pending.error()),
-                other if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
-                KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Found(_) | KeyUse::Waited => {
+            let asked = match (used?, elsewhere?) {
+                (KeyUse::Done(row), _) if key.matches(row.request) => Asked::Before(row.payment_id),
+                (KeyUse::Pending(pending), _) if pending.serves(&key) => return Err(pending.error()),
+                (_, Some(conflict)) => return Err(conflict),
+                (KeyUse::Free, None) => Asked::Now(Some(key)),
+                (other, None) if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
+                (KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Found(_) | KeyUse::Waited, None) => {
                     return Err(key_use::taken());
                 }
             };
