@@ -231,9 +231,10 @@ where
         }
     }
 
-    /// Whether we fund the channel, and must not begin its close yet.
+    /// Whether we fund the channel, and must not begin its close yet. One that has begun must go on, or LDK force-closes.
     fn lacks_confirmations(&self, (peer, channel): &Address) -> bool {
         self.manager.missing_confirmations(peer, channel) > Some(0)
+            && self.manager.closing_state(peer, channel) == view::ClosingState::Open
     }
 
     /// Returns whether it has resumed any. The hooks must have seen all that LDK had to say at `now`.

@@ -355,6 +355,14 @@ fn p9_no_connection_passes_a_channel_ready_before_our_funding_signed() {
 }
 
 #[test]
+fn p7_a_close_that_has_begun_goes_on_without_confirmations() {
+    let setup = setup(ClosingState::Negotiating);
+    *setup.manager.missing_confirmations.lock().unwrap() = Some(1);
+    setup.gate.handle_closing_signed(peer(), &closing_signed());
+    assert_eq!(setup.heard(), ["handle_closing_signed"]);
+}
+
+#[test]
 fn ldk_sees_no_backup_of_a_peer_without_a_channel() {
     for (state, heard) in [(ClosingState::Unknown, &[][..]), (ClosingState::Open, &["handle_peer_storage"])] {
         let setup = setup(state);
