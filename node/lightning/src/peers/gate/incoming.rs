@@ -166,7 +166,10 @@ where
             lower_slots(&mut msg.common_fields.max_accepted_htlcs, (self.new_slots)());
             let pass_on = || self.manager.handle_open_channel(their_node_id, &msg);
             if !self.open_requests.asked(their_node_id, &msg, pass_on) {
-                self.disconnect((their_node_id, msg.common_fields.temporary_channel_id), "too many open_channel");
+                self.disconnect(
+                    (their_node_id, msg.common_fields.temporary_channel_id),
+                    "too many or too large open_channel",
+                );
             }
         }
     }

@@ -18,6 +18,8 @@ use lightning::{
 
 /// LDK keeps four requests of a peer. The others are those that it has refused by itself, without telling us.
 const MOST_PER_PEER: usize = 32;
+/// No type that we accept is nearly as long, and a request that LDK refuses stays in our memory.
+const LONGEST_TYPE_BYTES: usize = 512;
 
 /// All that LDK's event says about a request.
 #[derive(PartialEq, Eq)]
@@ -40,13 +42,14 @@ enum Asked {
 }
 
 impl OpenRequests {
-    /// Notes a request, and has `pass_on` give it to LDK. Returns false instead if the peer has too many.
+    /// Notes a request, and has `pass_on` give it to LDK. Returns false instead if it is too large, or one too many.
     pub(super) fn asked(&self, peer: PublicKey, msg: &OpenChannel, pass_on: impl FnOnce()) -> bool {
-        let mut all = self.all();
-        if all.keys().filter(|(other, _)| *other == peer).count() >= MOST_PER_PEER {
+        let (mut all, common) = (self.all(), &msg.common_fields);
+        if all.keys().filter(|(other, _)| *other == peer).count() >= MOST_PER_PEER
+            || common.channel_type.as_ref().is_some_and(|kind| kind.le_flags().len() > LONGEST_TYPE_BYTES)
+        {
             return false;
         }
-        let common = &msg.common_fields;
         let new = Asked::For(OpenTerms {
             capacity_sat: common.funding_satoshis,
             push_msat: msg.push_msat,

@@ -41,6 +41,11 @@ fn p9_a_request_that_replaces_another_is_not_accepted_in_its_place() {
     let mut too_small = good.clone();
     too_small.common_fields.funding_satoshis = 19_000;
     too_small.channel_reserve_satoshis = 1000;
+    // LDK would take this type, because it ignores the zeros.
+    let mut bloated = good.clone();
+    let mut flags = good.common_fields.channel_type.as_ref().unwrap().le_flags().to_vec();
+    flags.resize(60_000, 0);
+    bloated.common_fields.channel_type = Some(lightning::types::features::ChannelTypeFeatures::from_le_bytes(flags));
     let mut is_accepted = |requests: &[&OpenChannel]| {
         for request in requests {
             world.liar_sends(ChannelMessage::ErrorMessage(Box::new(ErrorMessage { channel_id, data: String::new() })));
@@ -53,6 +58,7 @@ fn p9_a_request_that_replaces_another_is_not_accepted_in_its_place() {
     assert!(!is_accepted(&[&good, &too_small]));
     assert!(!is_accepted(&[&too_small]));
     assert!(is_accepted(&[&good]), "after a refusal, LDK peers ask again under the same id");
+    assert!(!is_accepted(&[&bloated]));
 }
 
 /// LDK would answer with an error that has the channel's id.
