@@ -295,7 +295,7 @@ impl Call {
     }
 
     pub fn must_be_unlimited(&self, what: &str) -> Result<(), Status> {
-        if self.token.is_limited() { Err(refused(format!("a token with a limit cannot {what}"))) } else { Ok(()) }
+        if self.token.is_limited() { Err(refused(format!("a macaroon with a limit cannot {what}"))) } else { Ok(()) }
     }
 }
 

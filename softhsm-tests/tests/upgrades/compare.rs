@@ -48,6 +48,12 @@ const EXCEPTIONS: &[Exception] = &[
         allows: |then, now| then.is_string() && now.is_string(),
         reason: "0.2 has reworded the failures",
     },
+    Exception {
+        commit: None,
+        field: "/message",
+        allows: |then, now| then.as_str().is_some_and(|then| *now == then.replace("the token ", "the macaroon ")),
+        reason: "since 0.10, messages call a token a macaroon",
+    },
 ];
 
 /// Adds each difference to `found`. Without `values`, only keys, types and the exit code count.

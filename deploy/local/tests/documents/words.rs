@@ -78,6 +78,11 @@ const EXCEPTIONS: &[Exception] = &[
         text: "holdfast-gateway token revoke",
         reason: "it is a command to copy",
     },
+    Exception {
+        within: "node/cli/src/commands/init",
+        text: "change its description rather than this file",
+        reason: "another header would make each installed file of an existing node differ from its new one",
+    },
 ];
 
 /// Words that users no longer read, and the word that has replaced them.

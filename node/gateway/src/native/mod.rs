@@ -238,7 +238,7 @@ async fn consolidate(
     call: Call,
     mut request: v1::ConsolidateCoinsRequest,
 ) -> Result<v1::ConsolidateCoinsResponse, Status> {
-    call.must_be_unlimited("merge coins")?;
+    call.must_be_unlimited("merge UTXOs")?;
     if let Some(terms) = terms::consolidation(&request) {
         call.sign_terms(terms, &mut request.order).await?;
     }

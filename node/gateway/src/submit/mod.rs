@@ -37,7 +37,7 @@ const NO_AMOUNT: &str = "no-amount";
 /// The same for a call whose idempotency key may begin nothing new.
 const FLAWED_KEY: &str = "flawed-key";
 /// Why a token with a limit cannot use `send_all`.
-pub const NAME_THE_AMOUNT: &str = "a token with a limit must name the amount";
+pub const NAME_THE_AMOUNT: &str = "a macaroon with a limit must name the amount";
 
 impl Call {
     /// Submits a call that has its key and its orders, and may cost `msat`. Submit it again to follow it.
@@ -49,7 +49,7 @@ impl Call {
     pub async fn submit_part(&self, call: Spend, msat: u64, all_msat: u64) -> Result<v1::SubmitResponse, Status> {
         let refusal = self.token.payment_limit_msat.filter(|limit_msat| all_msat > *limit_msat).map(|limit_msat| {
             let reason =
-                format!("this may cost {all_msat}msat with its fee limit, and the token allows {limit_msat}msat");
+                format!("this may cost {all_msat}msat with its fee limit, and the macaroon allows {limit_msat}msat");
             v1::SubmitRefusal { rule: "token-limit".into(), reason }
         });
         self.submit_or_refuse(call, msat, refusal).await

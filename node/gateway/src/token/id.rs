@@ -12,7 +12,7 @@ const CHECK_DIGITS: usize = 4;
 /// `random` is in hex. `right` is empty, [`WITH_PREIMAGES`] or [`FOR_SCREENING`].
 pub fn new(key: &TokenKey, name: &str, random: &str, right: &str) -> String {
     let random = &random[..RANDOM_DIGITS];
-    let check = hex::encode(hmac::sign(&key.derive("token id"), format!("{name}-{random}{right}").as_bytes()));
+    let check = hex::encode(hmac::sign(&key.derive("macaroon id"), format!("{name}-{random}{right}").as_bytes()));
     format!("{name}-{random}{}{right}", &check[..CHECK_DIGITS])
 }
 

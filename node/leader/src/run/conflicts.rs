@@ -29,7 +29,7 @@ pub async fn watch(node: Arc<LightningNode>) {
             let lost = node.calls.queue().with_state(|_| {
                 let (oversized, lost) = (wallet.forget_oversized(), wallet.double_spent());
                 for txid in &oversized {
-                    tracing::warn!(%txid, "gave up a transaction that is too large to be relayed: its coins are free");
+                    tracing::warn!(%txid, "gave up a transaction that is too large to be relayed: its UTXOs are free");
                 }
                 end_fundings(&node, &lost, &oversized);
                 node.restore().keep(&node.monitors.list_monitors());

@@ -241,7 +241,7 @@ async fn tick_claims(node: Arc<LightningNode>, events: Arc<Events>) {
             node.handled.claims.run(|| node.repeat_claims(&events));
             let ReserveState { missing_sat, covered_sat_per_vb, .. } = node.channels.reserve_state();
             if !std::mem::replace(&mut was_low, missing_sat > 0) && was_low {
-                tracing::warn!(missing_sat, covered_sat_per_vb, "the wallet's confirmed coins are below the reserve");
+                tracing::warn!(missing_sat, covered_sat_per_vb, "the wallet's confirmed UTXOs are below the reserve");
             }
         });
         let _ = tokio::time::timeout(Duration::from_secs(30), bumper.claims.woken()).await;

@@ -97,7 +97,7 @@ impl Gateways {
     /// Replaces a reservation by its cost. Requests no commit.
     pub fn charge(&self, token: Option<&str>, reservation: &str, msat: u64) {
         if let Some(Err(error)) = token.map(|token| self.change_budget(token, |it| it.settle(reservation, msat))) {
-            tracing::error!(%error, "a reservation stays in a token's budget");
+            tracing::error!(%error, "a reservation stays in a macaroon's budget");
         }
     }
 

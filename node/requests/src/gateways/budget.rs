@@ -55,7 +55,7 @@ impl Budget {
     fn must_fit(&self, limit_msat: u64, msat: u64) -> Result<(), Error> {
         let left_msat = self.left_msat(limit_msat);
         if msat > left_msat {
-            let why = format!("this may cost {msat}msat, and the token has {left_msat}msat left until midnight UTC");
+            let why = format!("this may cost {msat}msat, and the macaroon has {left_msat}msat left until midnight UTC");
             return Err(Error::refused("token-budget", why));
         }
         Ok(())

@@ -129,7 +129,7 @@ impl Gateways {
     /// begins after a revocation has returned.
     pub fn must_not_be_revoked(&self, token: Option<&str>) -> Result<(), Error> {
         match token.filter(|token| self.kv.get(REVOKED, token).is_some()) {
-            Some(token) => Err(Error::refused("token-revoked", format!("the token {token} was revoked"))),
+            Some(token) => Err(Error::refused("token-revoked", format!("the macaroon {token} was revoked"))),
             None => Ok(()),
         }
     }

@@ -87,7 +87,7 @@ impl Gateways {
                 }
                 let _turn = self.withdrawal_keys.take(&key).await;
                 if let Err(error) = self.release_unused(Some(&token), &key).await {
-                    tracing::warn!(%error, token, "a reservation stays in the token's budget until midnight");
+                    tracing::warn!(%error, token, "a reservation stays in the macaroon's budget until midnight");
                 }
             }
         }

@@ -80,7 +80,7 @@ pub struct Init {
     /// from them if there is none; may be repeated
     #[arg(long, value_name = "HOST=DIR", value_parser = adopt::machine, conflicts_with_all = ["here", "example"])]
     adopt: Vec<(String, PathBuf)>,
-    /// The adopted node's folder from `holdfast pki init` [default: authority in the folder of --out]
+    /// The adopted node's folder from `holdfast pki init` [default: `authority` in the folder of --out]
     #[arg(long, value_name = "DIR", requires = "adopt")]
     authority: Option<PathBuf>,
     /// Folder for the result; keep it secret
