@@ -72,6 +72,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     }
     let mut config = tonic_prost_build::Config::new();
     config.enable_type_names();
+    // The quarantine knows a request by the hash of its encoding, so equal requests must encode alike.
+    config.btree_map(["custom_records"]);
     config.enum_attribute(".holdfast.node.v1.SubmitRequest.call", "#[allow(clippy::large_enum_variant)]");
     tonic_prost_build::configure()
         .skip_debug(SECRET.iter().copied())

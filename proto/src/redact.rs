@@ -2,7 +2,7 @@
 //!
 //! Every field is listed here: a field added to a message does not compile until someone decides whether to print it.
 
-use std::{collections::HashMap, fmt};
+use std::{collections::BTreeMap, fmt};
 
 use crate::{front::v1 as front, node::v1 as node, signer::v1 as signer};
 
@@ -116,7 +116,7 @@ impl fmt::Debug for Hidden<'_, Option<Vec<u8>>> {
     }
 }
 
-impl fmt::Debug for Hidden<'_, HashMap<String, String>> {
+impl fmt::Debug for Hidden<'_, BTreeMap<String, String>> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "<{} of them>", self.0.len())
     }

@@ -1,6 +1,6 @@
 //! The results of queries, and the filters that select them.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use crate::batch::{Direction, PartHop, PaymentKind, PaymentStatus};
 
@@ -74,7 +74,7 @@ pub struct PaymentRow {
     pub awaits_receipt: bool,
     pub sealed_preimage: Option<[u8; 32]>,
     /// By decimal type, in hex.
-    pub custom_records: HashMap<String, String>,
+    pub custom_records: BTreeMap<String, String>,
     /// The block heights at which it came, and from which it could not be claimed.
     pub heights: Option<[u32; 2]>,
 }

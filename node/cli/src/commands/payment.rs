@@ -450,9 +450,7 @@ pub fn outcome(payment: &v1::Payment) -> Output {
     };
     let json = shown::json(payment);
     let mut text = fields(&json, &SHOWN);
-    let mut records: Vec<_> = payment.custom_records.iter().collect();
-    records.sort();
-    text.extend(records.into_iter().map(|(kind, value)| format!("\nrecord {kind}: {value}")));
+    text.extend(payment.custom_records.iter().map(|(kind, value)| format!("\nrecord {kind}: {value}")));
     if payment.status() == PaymentStatus::Pending && payment.direction() == PaymentDirection::Outbound {
         text += &format!("\nstill under way: `holdfast payment show {}` shows the outcome", payment.payment_id);
     }

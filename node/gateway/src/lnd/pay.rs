@@ -1,7 +1,7 @@
 //! `SendPaymentV2`: pays an invoice, the details of one, or a keysend.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     time::{Duration, SystemTime},
 };
 
@@ -310,6 +310,6 @@ pub async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>
     chan_ids.iter().map(id).collect()
 }
 
-pub fn records(records: HashMap<u64, Vec<u8>>) -> HashMap<String, String> {
+pub fn records(records: HashMap<u64, Vec<u8>>) -> BTreeMap<String, String> {
     records.into_iter().map(|(kind, value)| (kind.to_string(), hex::encode(value))).collect()
 }

@@ -1,7 +1,7 @@
 //! The on-chain wallet.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     ops::RangeInclusive,
 };
 
@@ -167,7 +167,7 @@ pub async fn estimate_fee(
     Ok(lnrpc::EstimateFeeResponse { fee_sat: quote.fee_sat, feerate_sat_per_byte: rate, sat_per_vbyte: unsigned(rate) })
 }
 
-fn payouts(amounts: HashMap<String, i64>) -> Vec<v1::Payout> {
+fn payouts(amounts: BTreeMap<String, i64>) -> Vec<v1::Payout> {
     amounts.into_iter().map(|(address, amount_sat)| v1::Payout { address, amount_sat, order: vec![] }).collect()
 }
 
@@ -428,6 +428,15 @@ mod tests {
             told.note(&event);
             assert_eq!(told.news(all.to_vec()).into_iter().map(|it| it.txid).collect::<Vec<_>>(), expected);
         }
+    }
+
+    #[test]
+    fn a_repeated_batch_has_its_payees_in_the_same_order() {
+        let batch = || {
+            let addr_to_amount = (0..20).map(|sat| (format!("address {sat}"), sat)).collect();
+            payouts(lnrpc::SendManyRequest { addr_to_amount, ..Default::default() }.addr_to_amount)
+        };
+        assert_eq!(batch(), batch());
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! What our node reads from the store while it runs: the rows of its invoices and payments.
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, HashSet},
     sync::Mutex,
     time::UNIX_EPOCH,
 };
@@ -103,7 +103,7 @@ impl Invoices {
             settle_sequence: None,
             awaits_receipt: false,
             sealed_preimage,
-            custom_records: HashMap::new(),
+            custom_records: Default::default(),
             heights: None,
         };
         if (direction, status) == (Direction::Outbound, PaymentStatus::Pending)

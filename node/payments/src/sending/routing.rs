@@ -1,6 +1,6 @@
 //! What a payer may say about the way of a payment: its first channels, its limits, hints, and records for the payee.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_gossip::hints;
@@ -112,7 +112,7 @@ pub fn to_node(
 
 pub fn with_records(
     onion: RecipientOnionFields,
-    records: &HashMap<String, String>,
+    records: &BTreeMap<String, String>,
 ) -> Result<RecipientOnionFields, Error> {
     let wrong = |why: &str| Error::misuse("custom_records", why);
     let record = |(kind, value): (&String, &String)| Some((kind.parse().ok()?, hex::decode(value).ok()?));

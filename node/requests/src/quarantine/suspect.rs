@@ -101,7 +101,18 @@ impl TryFrom<String> for Suspect {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_proto::node::v1;
+
     use super::*;
+
+    #[test]
+    fn a_repeated_request_with_custom_records_is_the_same_suspect() {
+        let keysend = || {
+            let custom_records = (65_536..65_556).map(|kind| (kind.to_string(), "00".to_owned())).collect();
+            Suspect::request(&v1::SendKeysendRequest { custom_records, ..Default::default() })
+        };
+        assert_eq!(keysend(), keysend());
+    }
 
     #[test]
     fn each_name_reads_back_and_a_wrong_one_is_refused() {

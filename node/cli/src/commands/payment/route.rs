@@ -1,6 +1,6 @@
 //! The options that say which way a payment takes, and what it carries.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use holdfast_proto::node::v1;
 
@@ -43,7 +43,7 @@ impl Route {
         !self.first_channels.is_empty() || self.last_node.is_some()
     }
 
-    pub fn records(&self) -> HashMap<String, String> {
+    pub fn records(&self) -> BTreeMap<String, String> {
         self.records.iter().cloned().collect()
     }
 }
