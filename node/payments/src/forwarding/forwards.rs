@@ -25,10 +25,10 @@ use tokio::time::Instant;
 use super::{absent::AbsentPeers, screening::Screening};
 
 /// How long forwarding waits after a takeover for peers that may still connect.
-const PATIENCE: Duration = Duration::from_secs(3);
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long after a takeover an absent peer is still likely to come back.
 pub(crate) const YOUTH: Duration = Duration::from_secs(20);
-const LOOK: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// Forwards HTLCs when it is time.
 pub struct Forwards {
@@ -73,7 +73,7 @@ impl Forwards {
 
     /// Whether payments to us may be passing only because nothing is to be forwarded.
     pub fn receives_early(&self) -> bool {
-        self.only_receives.load(SeqCst) && self.since().elapsed() < PATIENCE
+        self.only_receives.load(SeqCst) && self.since().elapsed() < RECONNECT_TIMEOUT
     }
 
     /// Forwards pending HTLCs, if it is time. Returns whether it did.
@@ -94,7 +94,7 @@ impl Forwards {
     /// Waits until our own payments may begin. Right after a takeover, LDK would find no usable channel for them.
     pub async fn wait(&self, manager: &ChannelManager, dialer: &Dialer) {
         while !self.is_time(manager, dialer) {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -106,7 +106,7 @@ impl Forwards {
 
     /// It is not while a channel may become usable soon: its peer is about to resume it, or is being dialed for the first time.
     pub(crate) fn is_time(&self, manager: &ChannelManager, dialer: &Dialer) -> bool {
-        self.undisturbed(dialer) >= PATIENCE || !self.absent.any(manager, |peer| dialer.is_hopeful(peer))
+        self.undisturbed(dialer) >= RECONNECT_TIMEOUT || !self.absent.any(manager, |peer| dialer.is_hopeful(peer))
     }
 
     /// The time since the takeover, or since a front has dropped a peer.

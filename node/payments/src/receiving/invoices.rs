@@ -13,7 +13,7 @@ use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::{
     calls::{
         self,
-        backlog::Place,
+        backlog::BacklogPermit,
         idempotency::{Asked, Key},
         limits, parse,
     },
@@ -65,7 +65,7 @@ impl Receiving {
         &self,
         request: v1::CreateInvoiceRequest,
         key: Option<Key>,
-        place: Place,
+        place: BacklogPermit,
     ) -> Result<[u8; 32], Error> {
         self.calls.must_sign()?;
         // Some payers take 0 for "any amount", and others refuse it.

@@ -23,7 +23,7 @@ use holdfast_proto::{
     node::{Word, default_max_fee_msat, v1::FailureReason},
 };
 use holdfast_requests::{
-    calls::{backlog::Place, outcomes::Outcomes},
+    calls::{backlog::BacklogPermit, outcomes::Outcomes},
     clock::{since_epoch, unix_now},
     gateways::Gateways,
     metrics::NodeMetrics,
@@ -176,7 +176,7 @@ pub struct Entry {
     /// The commit that accepts it.
     pub commit: u64,
     /// Held until the first round.
-    pub place: Option<Arc<Place>>,
+    pub place: Option<Arc<BacklogPermit>>,
 }
 
 impl Entry {

@@ -19,7 +19,7 @@ use holdfast_proto::{
 };
 use holdfast_requests::{
     calls::{
-        backlog::Place,
+        backlog::BacklogPermit,
         idempotency::{Asked, Key},
         key_use,
         outcomes::{Outcomes, Watch},
@@ -186,7 +186,7 @@ impl Sending {
         self: &Arc<Self>,
         outgoing: &Outgoing,
         start: Start,
-        place: &Arc<Place>,
+        place: &Arc<BacklogPermit>,
         turn: OwnedMutexGuard<()>,
     ) -> Result<Option<Watch>, Error> {
         let (id, queue) = (outgoing.row.payment_id, self.calls.queue());
@@ -262,7 +262,7 @@ impl Sending {
     }
 
     /// Stores a payment that [lost commits](super::lost) may have paid. No check applies: a refusal would say "not paid".
-    async fn enter_lost(&self, outgoing: &Outgoing, record: Record, place: &Arc<Place>) -> Result<(), Error> {
+    async fn enter_lost(&self, outgoing: &Outgoing, record: Record, place: &Arc<BacklogPermit>) -> Result<(), Error> {
         // Its real start is lost, so it counts as too old to be sent.
         let record = Record { may_be_paid: true, since: Duration::ZERO, ..record };
         let entry = Entry { due: Some(Instant::now()), ..Entry::new(record) };
@@ -295,7 +295,7 @@ impl Sending {
         outgoing: &Outgoing,
         start: Start,
         stored: Stored,
-        place: &Arc<Place>,
+        place: &Arc<BacklogPermit>,
     ) -> Result<Option<Record>, Error> {
         self.quarantine.must_admit(&Suspect::Payment(outgoing.row.payment_id))?;
         if let Some(flaw) = &outgoing.flaw {

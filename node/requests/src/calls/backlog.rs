@@ -100,7 +100,7 @@ impl Default for Backlog {
 }
 
 /// Drop it when the request is durable. A payment's caller then waits for the outcome at no cost.
-pub struct Place {
+pub struct BacklogPermit {
     pub entered: Instant,
     _place: OwnedSemaphorePermit,
     at_work: Arc<Semaphore>,
@@ -118,9 +118,9 @@ impl Lane {
         Self { of, places: Arc::new(Semaphore::new(PLACES)), at_work: Arc::new(Semaphore::new(AT_WORK)) }
     }
 
-    pub fn enter(&self) -> Result<Place, Error> {
+    pub fn enter(&self) -> Result<BacklogPermit, Error> {
         let full = |_| Error::unavailable(format!("the node is busy: {PLACES} {} wait to begin", self.of));
-        Ok(Place {
+        Ok(BacklogPermit {
             entered: Instant::now(),
             _place: self.places.clone().try_acquire_owned().map_err(full)?,
             at_work: self.at_work.clone(),
@@ -128,12 +128,12 @@ impl Lane {
     }
 
     /// Moves a request here, and frees its place in another lane. False if this lane is full.
-    pub fn take_over(&self, place: &mut Arc<Place>) -> bool {
+    pub fn take_over(&self, place: &mut Arc<BacklogPermit>) -> bool {
         Arc::ptr_eq(&place.at_work, &self.at_work) || self.enter().map(|new| *place = Arc::new(new)).is_ok()
     }
 }
 
-impl Place {
+impl BacklogPermit {
     /// Runs a step that blocks a thread, when it is the request's turn. Wait for the commit outside, so that one commit
     /// serves all requests.
     pub async fn run<T>(&self, work: impl Future<Output = T>) -> T {
@@ -207,7 +207,7 @@ mod tests {
             begun.set(begun.get() + 1);
             pending::<()>().await;
         };
-        let request = async |place: Place| place.run(work()).await;
+        let request = async |place: BacklogPermit| place.run(work()).await;
         let mut requests: Vec<_> = (0..PLACES).map(|_| Box::pin(request(backlog.enter().unwrap()))).collect();
         assert!(requests.iter_mut().all(|request| request.now_or_never().is_none()));
         assert!(matches!(backlog.enter(), Err(Error::Unavailable { .. })));
