@@ -23,7 +23,10 @@ use holdfast_proto::{
     node::{Word, default_max_fee_msat, v1::FailureReason},
 };
 use holdfast_requests::{
-    calls::{backlog::BacklogPermit, outcomes::Outcomes},
+    calls::{
+        backlog::{BacklogPermit, Lane},
+        outcomes::Outcomes,
+    },
     clock::{since_epoch, unix_now},
     gateways::Gateways,
     metrics::NodeMetrics,
@@ -42,6 +45,7 @@ use super::{
     job::{Job, Transfer},
     parts::Part,
     probe_results,
+    state::{self, LONGEST_PAUSE, OLDEST, State, Wait},
 };
 
 const NAMESPACE: &str = "accepted-payments";
@@ -164,41 +168,120 @@ pub enum Stage {
 pub struct Entry {
     pub record: Record,
     /// When to take the next step. `None` while LDK has it, or the call that brought it.
-    pub due: Option<Instant>,
-    /// Whether it is from an earlier leader, and was not compared with its row yet.
-    pub is_inherited: bool,
+    due: Option<Instant>,
+    /// Whether it is from an earlier leader, and the driver has not adopted it yet.
+    is_inherited: bool,
     /// The probes that wait for the signers' approval.
-    pub probes: Vec<Path>,
+    probes: Vec<Path>,
     /// The lower `spare_msat` that a dear route needs, while it waits for the signers' approval.
-    pub next_spare_msat: Option<u64>,
-    /// The reason that it fails with when its time is up.
-    pub failure: FailureReason,
+    next_spare_msat: Option<u64>,
+    /// Whether its last search has found no route.
+    lacks_route: bool,
     /// The commit that accepts it.
-    pub commit: u64,
+    commit: u64,
     /// Held until the first round.
-    pub place: Option<Arc<BacklogPermit>>,
+    permit: Option<Arc<BacklogPermit>>,
 }
 
 impl Entry {
     pub fn new(record: Record) -> Self {
-        let failure = FailureReason::Timeout;
         Self {
             record,
             due: None,
             is_inherited: false,
             probes: Vec::new(),
             next_spare_msat: None,
-            failure,
+            lacks_route: false,
             commit: 0,
-            place: None,
+            permit: None,
         }
     }
 
-    /// Notes that LDK has it. LDK would wait for an offer's invoice by a clock of its own.
-    pub(crate) fn handed_over(&mut self) {
-        let awaits_invoice = matches!(self.record.job, Job::RequestInvoice { .. });
-        self.due = awaits_invoice.then(|| Instant::now() + self.record.time_left().max(LEAST_WAIT));
-        (self.record.stage, self.place) = (Stage::Begun, None);
+    pub(super) fn with_permit(self, permit: Arc<BacklogPermit>) -> Self {
+        Self { permit: Some(permit), ..self }
+    }
+
+    pub(super) fn with_due(self, due: Option<Instant>) -> Self {
+        Self { due, ..self }
+    }
+
+    pub(super) fn due_now(self) -> Self {
+        self.with_due(Some(Instant::now()))
+    }
+
+    pub(super) fn state(&self) -> State {
+        State::of(&self.record, self.is_inherited, &self.probes)
+    }
+
+    /// Whether it still waits for the same step as this earlier copy.
+    pub(super) fn is_due_like(&self, earlier: &Self) -> bool {
+        self.due.is_some() && self.due == earlier.due
+    }
+
+    pub(super) fn lacks_route(&self) -> bool {
+        self.lacks_route
+    }
+
+    pub(super) fn note_search(&mut self, has_route: bool) {
+        self.lacks_route = !has_route;
+    }
+
+    pub(super) fn take_probes(&mut self) -> Vec<Path> {
+        std::mem::take(&mut self.probes)
+    }
+
+    pub(super) fn take_next_spare_msat(&mut self) -> Option<u64> {
+        self.next_spare_msat.take()
+    }
+
+    pub(super) fn needs_signers(&self) -> bool {
+        !self.probes.is_empty() || self.next_spare_msat.is_some()
+    }
+
+    /// Moves its permit, if it has one. Returns false if that lane is full.
+    pub(super) fn move_to(&mut self, lane: &Lane) -> bool {
+        self.permit.as_mut().is_none_or(|permit| lane.take_over(permit))
+    }
+
+    /// Schedules its next step. Before a long wait, it releases its permit, so that other payments can start.
+    pub(super) fn wait_for(&mut self, wait: Wait) {
+        let pause = match wait {
+            Wait::Pause(pause) | Wait::FullChannel(pause) => Some(pause),
+            Wait::Ldk => {
+                self.record.stage = Stage::Begun;
+                self.permit = None;
+                // LDK would wait for an offer's invoice by a clock of its own.
+                matches!(self.record.job, Job::RequestInvoice { .. }).then(|| self.record.time_left().max(LEAST_WAIT))
+            }
+            Wait::Approvers => {
+                if self.record.age() < OLDEST {
+                    self.record.since = since_epoch();
+                }
+                self.permit = None;
+                Some(LONGEST_PAUSE)
+            }
+            Wait::Network => {
+                self.permit = None;
+                Some(LONGEST_PAUSE)
+            }
+            Wait::ProbeApproval(probes) => {
+                self.probes = probes;
+                Some(Duration::ZERO)
+            }
+            Wait::Grant { fee_msat } => {
+                let needed_msat = fee_msat.saturating_add(self.record.in_flight_msat().1);
+                self.next_spare_msat = Some(self.record.budget.max_fee_msat.saturating_sub(needed_msat));
+                Some(Duration::ZERO)
+            }
+        };
+        self.due = pause.map(|pause| Instant::now() + pause);
+    }
+
+    /// Notes that it is given up, and fails when LDK reports its last part.
+    pub(super) fn abandoned(&mut self, reason: FailureReason) {
+        self.record.stage = Stage::Begun;
+        self.record.failure = Some(reason.word());
+        self.due = None;
     }
 }
 
@@ -229,7 +312,7 @@ impl Accepted {
         for name in self.kv.names(NAMESPACE) {
             let record = self.kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
             let (id, record) = <[u8; 32]>::from_hex(&name).ok().zip(record).ok_or(RecordError(name))?;
-            let mut entry = Entry { is_inherited: true, due: Some(Instant::now()), ..Entry::new(record) };
+            let mut entry = Entry { is_inherited: true, ..Entry::new(record) }.due_now();
             entry.record.parts.retain(|part| in_ldk.contains(&part.ldk_id));
             if let Job::Send(transfer) = &entry.record.job {
                 let paths = entry.record.parts.iter().map(|part| part.path.clone()).collect();
@@ -238,7 +321,7 @@ impl Accepted {
                 self.router.pathfinder().resume(PaymentId(id), &progress, hash, paths, unix_now());
             }
             if in_ldk.contains(&id) && entry.record.parts.is_empty() && !entry.record.may_be_paid {
-                entry.handed_over();
+                entry.wait_for(Wait::Ldk);
             }
             self.entries().insert(id, entry);
         }
@@ -249,6 +332,25 @@ impl Accepted {
             }
         }
         Ok(())
+    }
+
+    /// Lets the driver continue an inherited payment, or drops the record of one that has ended.
+    pub(super) fn adopt(&self, locked: &CommitLock<'_>, id: [u8; 32], is_open: bool) {
+        match self.get(&id).filter(|entry| entry.is_inherited) {
+            Some(entry) if is_open => self.put(locked, id, Entry { is_inherited: false, ..entry }),
+            Some(_) => drop(self.forget(locked, &id)),
+            None => {}
+        }
+    }
+
+    /// Stores a payment that the next commit accepts.
+    pub(super) fn put_new(&self, locked: &CommitLock<'_>, id: [u8; 32], entry: Entry) {
+        self.put(locked, id, Entry { commit: self.queue.next_commit(), ..entry });
+    }
+
+    /// Whether the commit that accepts this payment is not durable yet.
+    pub(super) fn is_staged(&self, id: &[u8; 32]) -> bool {
+        self.get(id).is_some_and(|entry| entry.commit > self.queue.commits())
     }
 
     pub fn get(&self, id: &[u8; 32]) -> Option<Entry> {
@@ -392,12 +494,8 @@ impl Accepted {
         if !is_known || record.stage != Stage::Begun || self.is_in_ldk(&ldk_id.0) {
             return;
         }
-        record.parts.retain(|part| part.ldk_id != ldk_id.0);
-        if !matches!((&record.job, failure), (Job::Send(_), FailureReason::NoRoute | FailureReason::Timeout)) {
-            record.failure.get_or_insert_with(|| failure.word());
-        }
-        match record.verdict() {
-            Some(reason) if record.parts.is_empty() && ldk_id.0 == id && !self.gateways.restore.is_listening() => {
+        match state::note_ldk_failure(record, ldk_id, failure) {
+            Some(reason) if ldk_id.0 == id && !self.gateways.restore.is_listening() => {
                 self.fail(locked, id, hash, reason)
             }
             _ => self.wake(locked, id, entry),
@@ -416,7 +514,7 @@ impl Accepted {
     }
 
     fn wake(&self, locked: &CommitLock<'_>, id: [u8; 32], entry: Entry) {
-        self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
+        self.put(locked, id, entry.due_now());
         self.woken.notify_one();
     }
 
@@ -434,10 +532,10 @@ impl Accepted {
         error: Option<&Error>,
     ) {
         if let Some(entry) = self.get(&id)
-            && (entry.record.may_be_paid || self.gateways.restore.may_be_behind())
+            && state::may_be_paid(&entry.record, self.gateways.restore.may_be_behind())
         {
             tracing::warn!(payment_id = hex::encode(id), "a payment stays pending: the database has lost its outcome");
-            return self.put(locked, id, Entry { due: Some(Instant::now()), ..entry });
+            return self.put(locked, id, entry.due_now());
         }
         tracing::info!(payment_id = hex::encode(id), reason = reason.word(), "a payment failed");
         self.metrics.failed();

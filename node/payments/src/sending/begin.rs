@@ -1,9 +1,6 @@
 //! Accepts a payment once, takes its first step, and waits for its outcome.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
@@ -265,7 +262,7 @@ impl Sending {
     async fn enter_lost(&self, outgoing: &Outgoing, record: Record, place: &Arc<BacklogPermit>) -> Result<(), Error> {
         // Its real start is lost, so it counts as too old to be sent.
         let record = Record { may_be_paid: true, since: Duration::ZERO, ..record };
-        let entry = Entry { due: Some(Instant::now()), ..Entry::new(record) };
+        let entry = Entry::new(record).due_now();
         let enter = |locked: &CommitLock<'_>| {
             self.calls.must_run().map(|()| self.enter(locked, outgoing, outgoing.row.clone(), entry))
         };
@@ -317,12 +314,7 @@ impl Sending {
                     self.check(&record.job)?;
                     self.admit(locked, outgoing)?;
                     self.accepted.set_spare(&mut record, spare_msat).inspect_err(|_| self.charge(outgoing, 0))?;
-                    self.enter(
-                        locked,
-                        outgoing,
-                        row,
-                        Entry { place: Some(place.clone()), ..Entry::new(record.clone()) },
-                    );
+                    self.enter(locked, outgoing, row, Entry::new(record.clone()).with_permit(place.clone()));
                     Ok(Some(record))
                 };
                 place.block(|| queue.with_state(accept)).await
@@ -359,13 +351,14 @@ impl Sending {
         }
     }
 
-    fn enter(&self, locked: &CommitLock<'_>, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
+    /// Stages the row, the key and the record of a payment for one commit.
+    pub(super) fn enter(&self, locked: &CommitLock<'_>, outgoing: &Outgoing, row: PaymentChange, entry: Entry) {
         let (id, queue) = (row.payment_id, self.calls.queue());
         queue.stage(Effect::Payment(row));
         if let Some(key) = outgoing.key.clone() {
             queue.stage(key.stands_for_attempt(id));
         }
-        self.accepted.put(locked, id, Entry { commit: queue.next_commit(), ..entry });
+        self.accepted.put_new(locked, id, entry);
     }
 
     /// Makes the refusal of a gateway's call final. Clients keep their users' money frozen until tracking shows a failure.
@@ -396,8 +389,7 @@ impl Sending {
         if self.accepted.get(&payment_id).is_none() {
             drop(self.beginning.take(&hex::encode(payment_id)).await);
         }
-        let is_staged = self.accepted.get(&payment_id).is_some_and(|it| it.commit > self.calls.queue().commits());
-        if is_staged { self.calls.committed().await } else { Ok(()) }
+        if self.accepted.is_staged(&payment_id) { self.calls.committed().await } else { Ok(()) }
     }
 
     /// Like [`Self::outcome`], for a payment that may be over already.

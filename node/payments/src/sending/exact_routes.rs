@@ -19,8 +19,8 @@ use lightning::{
 
 use super::{
     Sending,
-    drive::Peers,
     routing::{RouteLimits, to_node},
+    state::Peers,
 };
 
 /// A channel of a route, and the HTLC on it.

@@ -74,7 +74,7 @@ impl Sending {
             } else if outcome.state() == OrderState::Unpaid {
                 self.end_as_failed(locked, id, entry);
             } else {
-                self.accepted.put(locked, id, Entry { due: Some(Instant::now() + POLL_INTERVAL), ..entry });
+                self.accepted.put(locked, id, entry.with_due(Some(Instant::now() + POLL_INTERVAL)));
             }
         };
         block_in_place(|| self.calls.queue().with_state(advance));

@@ -22,6 +22,7 @@ mod probes;
 mod routed;
 mod routing;
 mod send_to_route;
+mod state;
 mod unused_orders;
 mod wrapped;
 

@@ -18,11 +18,7 @@
 //! | an address | the address and its deposits, with that label and no scope |
 //! | newer states of a held payment's channel | nothing. You cannot settle it, because it may have gone back |
 
-use std::{
-    collections::HashMap,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus, ReadError};
@@ -317,7 +313,7 @@ impl Sending {
             let budget = Budget { max_fee_msat: 0, timeout: Duration::ZERO };
             let record = Record::new(Job::Routed(Vec::new()), Stage::Begun, amount_msat, budget);
             let record = Record { may_be_paid: true, attempt: number, ..record };
-            Entry { due: Some(Instant::now()), ..Entry::new(record) }
+            Entry::new(record).due_now()
         });
         entry.record.amount_msat = amount_msat;
         entry.record.lost_hash = (id != hash).then_some(hash);

@@ -16,7 +16,6 @@ use holdfast_proto::{
     node::{Word, v1::FailureReason},
     signer::v1::{Payment, PaymentNote, approve_request::What},
 };
-use holdfast_requests::restore::is_guard_behind;
 use holdfast_routing::{MAX_CLTV_DELTA, part_identity};
 use lightning::{
     ln::channelmanager::PaymentId,
@@ -28,15 +27,12 @@ use tokio::task::block_in_place;
 use super::{
     Sending,
     accepted::{Accepted, Record, Stage, reservation},
-    drive::{GUARD_PAUSE, OLDEST, POLL_INTERVAL, Peers},
     job::{Job, Transfer, damaged},
     parts::Part,
+    state::{self, GUARD_PAUSE, POLL_INTERVAL, Peers, ShareNext, State},
     unused_orders::Payee,
 };
-use crate::{
-    forwarding::forwards::YOUTH,
-    records::{EndedPart, outbound_part},
-};
+use crate::records::{EndedPart, outbound_part};
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Share {
@@ -86,7 +82,7 @@ type Approval = ([u8; 32], Result<(), Error>);
 impl Sending {
     /// Takes a step for each share. The driver and the calls may do so at the same time.
     pub(super) async fn advance_routed(&self, id: [u8; 32]) {
-        let Some(entry) = self.accepted.get(&id).filter(|entry| !entry.is_inherited) else { return };
+        let Some(entry) = self.accepted.get(&id).filter(|entry| entry.state() != State::Inherited) else { return };
         let approval = self.approve_share(id, &entry.record).await;
         block_in_place(|| {
             let peers = self.peers();
@@ -123,12 +119,8 @@ impl Sending {
     fn step_routed(&self, locked: &CommitLock<'_>, id: [u8; 32], mut approval: Option<Approval>, peers: Peers) {
         let entry = self.accepted.get(&id).filter(|entry| matches!(entry.record.job, Job::Routed(_)));
         let Some(mut entry) = entry.filter(|_| self.may_act()) else { return };
-        let awaits_guard = |(_, answer): &mut Approval| answer.as_ref().is_err_and(is_guard_behind);
-        let pause = if entry.record.age() < OLDEST && approval.take_if(awaits_guard).is_some() {
-            GUARD_PAUSE
-        } else {
-            POLL_INTERVAL
-        };
+        let awaits_guard = approval.take_if(|(_, answer)| state::share_awaits_guard(entry.record.age(), answer));
+        let pause = if awaits_guard.is_some() { GUARD_PAUSE } else { POLL_INTERVAL };
         let (shares, mut open, mut refusal) = (entry.record.shares().to_vec(), Vec::new(), None);
         for mut share in shares {
             let is_asked = matches!(share.stage, Stage::Unapproved { .. });
@@ -146,16 +138,11 @@ impl Sending {
                 }
             }
         }
-        let (is_over, verdict) = (open.is_empty(), entry.record.verdict());
-        entry.due = open.iter().any(|share| share.stage != Stage::Begun).then(|| Instant::now() + pause);
+        let failure = open.is_empty().then(|| state::after_last_share(&entry.record, refusal.as_ref()));
+        let due = open.iter().any(|share| share.stage != Stage::Begun).then(|| Instant::now() + pause);
         entry.record.job = Job::Routed(open);
-        self.accepted.put(locked, id, entry);
-        if is_over {
-            let reason = match (&refusal, verdict) {
-                (Some(_), _) => FailureReason::Refused,
-                (None, Some(FailureReason::Rejected)) => FailureReason::Rejected,
-                (None, _) => FailureReason::NoRoute,
-            };
+        self.accepted.put(locked, id, entry.with_due(due));
+        if let Some(reason) = failure {
             self.accepted.fail_with(locked, id, Some(id), reason, refusal.as_ref());
         }
     }
@@ -176,18 +163,19 @@ impl Sending {
         let (mut path, channels) = (share.part.path.clone(), self.manager.list_channels());
         let ours = |id| channels.iter().find(|it| [it.short_channel_id, it.outbound_scid_alias].contains(&Some(id)));
         let is_awaited = path.hops.iter().filter_map(|hop| ours(hop.short_channel_id)).any(|it| !it.is_usable);
-        if peers == Peers::Connecting || (is_awaited && peers == Peers::SomeMayCome && record.age() < YOUTH) {
-            return Ok(());
-        }
-        share.stage = Stage::Begun;
         let first = ours(path.hops[0].short_channel_id).filter(|it| it.counterparty.node_id == path.hops[0].pubkey);
         // LDK counts from the next block.
         let blocks = share.final_height.saturating_sub(self.manager.current_best_block().height + 1);
-        let lacks_room = |channel| {
-            share.cost_msat() > sendable_msat(channel, &self.router.close_limits)
-                || (is_small(path.final_value_msat()) && self.router.small.free_slots(channel) == 0)
+        let has_room = |channel| {
+            share.cost_msat() <= sendable_msat(channel, &self.router.close_limits)
+                && (!is_small(path.final_value_msat()) || self.router.small.free_slots(channel) > 0)
         };
-        if first.is_none_or(lacks_room) || blocks == 0 || record.age() >= OLDEST {
+        let fits = first.is_some_and(has_room) && blocks > 0;
+        let next = state::next_for_share(record.age(), peers, is_awaited, fits);
+        if next != ShareNext::Wait {
+            share.stage = Stage::Begun;
+        }
+        if next != ShareNext::Send {
             return Ok(());
         }
         let last = path.hops.len() - 1;

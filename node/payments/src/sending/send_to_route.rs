@@ -1,12 +1,9 @@
 //! Accepts one share of a [routed](super::routed) payment, and waits for its outcome.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1, scid, scope::Scope};
 use holdfast_requests::{
     calls::{
@@ -144,7 +141,7 @@ impl Sending {
         share: Share,
         mut entry: Entry,
     ) -> Result<(), Error> {
-        let (id, queue, record) = (outgoing.row.payment_id, self.calls.queue(), &entry.record);
+        let (id, record) = (outgoing.row.payment_id, &entry.record);
         let open: Vec<_> = record.shares().iter().filter(|it| !record.has_failed(it)).chain([&share]).collect();
         let amount_msat = open.iter().map(|it| it.part.path.final_value_msat()).sum::<u64>();
         let target = |it: &Share| (it.total_msat, it.payee(), it.transfer.payment_secret());
@@ -157,11 +154,8 @@ impl Sending {
         self.check_route(&share)?;
         self.admit(locked, outgoing)?;
         shares.push(Share { request: outgoing.fingerprint(), ..share });
-        queue.stage(Effect::Payment(PaymentChange { amount_msat: Some(amount_msat), ..outgoing.row.clone() }));
-        if let Some(key) = outgoing.key.clone() {
-            queue.stage(key.stands_for_attempt(id));
-        }
-        self.accepted.put(locked, id, Entry { commit: queue.next_commit(), due: Some(Instant::now()), ..entry });
+        let row = PaymentChange { amount_msat: Some(amount_msat), ..outgoing.row.clone() };
+        self.enter(locked, outgoing, row, entry.due_now());
         Ok(())
     }
 
