@@ -11,6 +11,7 @@ pub(crate) mod phases;
 mod proofs;
 mod recall;
 mod reconfirm;
+mod rehearsal;
 mod reopen;
 mod restored;
 pub(crate) mod resume;
@@ -23,5 +24,6 @@ mod user_config;
 mod warm;
 
 pub use error::StartError;
+pub use rehearsal::rehearse;
 pub use state::Sources;
 pub use warm::Warm;

@@ -1,7 +1,7 @@
 //! A standby's copy of the stored node, so that a takeover reads only what has changed.
 //!
 //! A cold start is the same: a takeover with an empty copy. The channel manager stays encoded, because each commit changes
-//! it, and LDK acts while it reads one.
+//! it, and LDK acts while it reads one. A [rehearsal](super::rehearsal) reads it instead.
 
 use std::{
     collections::{BTreeMap, HashMap},

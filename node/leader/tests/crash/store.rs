@@ -80,6 +80,11 @@ impl Memory {
         monitor.full.clone()
     }
 
+    /// Deletes a monitor's row, so that the next leader takes its id for unused.
+    pub fn forget(&mut self, key: MonitorKey) {
+        self.monitors.remove(&key).unwrap();
+    }
+
     /// The encoding of a monitor that is archived.
     pub fn archived(&self, key: MonitorKey) -> Option<&[u8]> {
         self.monitors.get(&key).filter(|monitor| monitor.archived).map(|monitor| &monitor.full[..])

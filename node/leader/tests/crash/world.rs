@@ -31,6 +31,7 @@ mod poisoned;
 mod private_channels;
 mod receipts;
 mod refusals;
+mod rehearsals;
 mod reorganised;
 mod repeats;
 mod replays;

@@ -1,6 +1,10 @@
 //! A peer names an output as its funding that is none.
 
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
 use bitcoin::{Amount, ScriptBuf, Sequence, Transaction, TxIn, TxOut, absolute::LockTime, transaction::Version};
+use holdfast_model::MonitorKey;
+use holdfast_signer_client::Fatal;
 use lightning::{chain::transaction::OutPoint, ln::types::ChannelId};
 
 use super::{CloseOrder, ENDS, OURS, World};
@@ -42,6 +46,15 @@ fn p9_the_id_of_an_archived_channel_is_refused() {
         world.must_take_over();
         assert!(is_refused && world.ours.monitors.get_monitor(closed.channel_id).is_err());
     }
+
+    // Version 0.9 has accepted such channels. A standby's rehearsal meets the panic before a takeover does.
+    world.store.forget(MonitorKey(closed.channel_id.0));
+    world.must_take_over();
+    world.rehearse(world.stored()).unwrap();
+    world.liar_names_funding(closed.funding_txo.unwrap());
+    assert!(world.our_channel(closed.channel_id).is_some());
+    let panic = catch_unwind(AssertUnwindSafe(|| world.rehearse(world.stored()))).unwrap_err();
+    assert!(!panic.is::<Fatal>(), "the rehearsal has only lacked a signer");
 }
 
 impl World {
