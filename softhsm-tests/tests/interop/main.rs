@@ -9,8 +9,9 @@
 //! `PATH`.
 //!
 //! Holdfast runs as `holdfast init` writes it, with two replicas, two signers, two fronts and a daily allowance of 0. Eclair
-//! runs without its balance thresholds. One test allows 483 HTLCs on both sides, and one fixes the peer's fee estimates.
+//! runs without its balance thresholds. One test allows 483 HTLCs on both sides, and two fix the peer's fee estimates.
 
+mod burn;
 mod closes;
 mod comparison;
 mod fees;
