@@ -63,6 +63,9 @@ enum Command {
         /// How to write log lines to stderr: text or json. RUST_LOG filters them
         #[arg(long, value_name = "FORMAT", default_value = "text")]
         log_format: LogFormat,
+        /// For a standby's child process: only rehearse a takeover
+        #[arg(long, hide = true)]
+        rehearse: bool,
     },
     /// Print the default configuration, with explanations
     Config {
@@ -91,7 +94,8 @@ fn main() -> ExitCode {
         }
     };
     match cli.command {
-        Command::Run { config, log_format } => report(run(&config, log_format)),
+        Command::Run { config, rehearse: true, .. } => replica::rehearse(&config).into(),
+        Command::Run { config, log_format, rehearse: false } => report(run(&config, log_format)),
         Command::Config { check: Some(file) } => report(NodeConfig::load(&file).map(drop).map_err(Failure::from)),
         Command::Config { check: None } => match std::io::stdout().write_all(COMMENTED_DEFAULT.as_bytes()) {
             Ok(()) => Exit::Ok.into(),

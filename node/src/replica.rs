@@ -24,6 +24,7 @@ mod preimages;
 mod prepare;
 mod presence;
 mod receipts;
+mod rehearsal;
 mod roles;
 mod signers;
 mod step_down;
@@ -75,6 +76,7 @@ pub use crash::end_after_hang;
 use feed::Feed;
 use fronts::PeerEntrance;
 use heartbeat::{Heartbeat, keep_marks, report_progress};
+pub use rehearsal::child::run as rehearse;
 use warm::Health;
 
 /// One replica, standing by or leading.

@@ -69,8 +69,8 @@ pub trait Backend: Send + Sync + 'static {
     async fn diagnose(&self) -> v1::DiagnoseResponse;
 
     /// Lets HTLCs in flight settle, commits, and passes the lead. Returns when this replica no longer leads. Called
-    /// only while [`Backend::leading`] is `Some`.
-    async fn handover(&self) -> Result<v1::HandoverResponse, Error>;
+    /// only while [`Backend::leading`] is `Some`. Without `force`, it refuses after a standby's failed rehearsal.
+    async fn handover(&self, force: bool) -> Result<v1::HandoverResponse, Error>;
 
     /// One payment with its parts, from the database.
     async fn payment(&self, request: v1::GetPaymentRequest) -> Result<v1::Payment, Error>;

@@ -188,7 +188,7 @@ impl Service {
             }
         }
         self.node().await?;
-        self.backend.handover().await
+        self.backend.handover(request.force).await
     }
 
     async fn watch_events(&self, caller: &str, request: v1::WatchEventsRequest) -> Result<Answers, Error> {

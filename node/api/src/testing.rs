@@ -148,7 +148,7 @@ impl Backend for Fake {
         v1::DiagnoseResponse::default()
     }
 
-    async fn handover(&self) -> Result<v1::HandoverResponse, Error> {
+    async fn handover(&self, _force: bool) -> Result<v1::HandoverResponse, Error> {
         *self.handovers.lock().unwrap() += 1;
         Ok(v1::HandoverResponse { term: 8 })
     }

@@ -159,7 +159,10 @@ impl Backend for Replica {
         self.examine().await
     }
 
-    async fn handover(&self) -> Result<v1::HandoverResponse, Error> {
+    async fn handover(&self, force: bool) -> Result<v1::HandoverResponse, Error> {
+        if !force {
+            self.must_have_no_failed_standby()?;
+        }
         Ok(v1::HandoverResponse { term: signed(self.hand_over().await?) })
     }
 

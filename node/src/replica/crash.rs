@@ -41,9 +41,7 @@ impl CrashReporter {
         let print = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             print(info);
-            // Not the message, which may quote a secret or a peer's text.
-            let place = info.location().map(|at| format!(" at {}:{}", short_path(at.file()), at.line()));
-            self.record(&Crash::now(self.term, format!("a panic{}", place.unwrap_or_default())));
+            self.record(&Crash::now(self.term, describe_panic(info)));
             holdfast_ops::log::flush();
             process::abort();
         }));
@@ -74,6 +72,12 @@ impl CrashReporter {
             }
         });
     }
+}
+
+/// Names the place of a panic, but not its message, which may quote a secret or a peer's text.
+pub(super) fn describe_panic(info: &panic::PanicHookInfo<'_>) -> String {
+    let place = info.location().map(|at| format!(" at {}:{}", short_path(at.file()), at.line()));
+    format!("a panic{}", place.unwrap_or_default())
 }
 
 /// The path within a dependency's package, without the folders of the machine that built it.

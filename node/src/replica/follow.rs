@@ -12,7 +12,7 @@ use holdfast_store::postgres::{PgCaches, PgFollower};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{sync::watch, task::block_in_place, time::timeout};
 
-use super::Replica;
+use super::{AbortOnDrop, Replica};
 
 /// The time between two rounds is at least this long.
 const PACE: Duration = Duration::from_millis(500);
@@ -38,7 +38,7 @@ impl Rechecks {
 }
 
 impl Replica {
-    /// Runs until aborted. That leaves the copy as it was after some commit.
+    /// Runs until aborted. That leaves the copy as it was after some commit, and ends the rehearsals.
     pub(super) async fn follow_store(self: Arc<Self>) {
         let is_warm = Gauge::<i64>::default();
         if let Some(metrics) = self.metrics.get() {
@@ -48,11 +48,13 @@ impl Replica {
         let (mut follower, outage) = (PgFollower::new(self.config.postgres.clone()), Outage::default());
         // No leader has term 0, so these store nothing.
         let caches = PgCaches::new(self.config.postgres.clone(), 0);
-        let (mut has_read, mut rechecks, mut stored_damage) = (false, self.rechecks.asked.subscribe(), None);
+        let (mut rechecks, mut stored_damage) = (self.rechecks.asked.subscribe(), None);
+        // They begin once the copy has been read.
+        let mut rehearsals: Option<AbortOnDrop> = None;
         loop {
             let (began, mut copy) = (Instant::now(), self.copy.lock().await);
             let asked = *rechecks.borrow_and_update();
-            let is_recheck = has_read && asked > *self.rechecks.answered.borrow();
+            let is_recheck = rehearsals.is_some() && asked > *self.rechecks.answered.borrow();
             if is_recheck && let Ok(damage) = follower.rehearse(copy.versions()).await {
                 stored_damage = damage;
             }
@@ -70,8 +72,10 @@ impl Replica {
                     *copy = taken;
                     outage.over();
                     copy.follow_gossip(&caches, self.config.network).await;
-                    if !mem::replace(&mut has_read, true) {
+                    if rehearsals.is_none() {
                         tracing::info!(took_ms = began.elapsed().as_millis() as u64, "has read the node as a standby");
+                        let rehearsing = self.clone().keep_rehearsing_takeovers(!copy.versions().monitors.is_empty());
+                        rehearsals = Some(AbortOnDrop(tokio::spawn(rehearsing).abort_handle()));
                     }
                 }
                 Ok(None) => _ = outage.over(),
@@ -83,7 +87,7 @@ impl Replica {
                 self.rechecks.answered.send_replace(asked);
             }
             drop(copy);
-            is_warm.set((has_read && self.has_blocks.load(Ordering::Relaxed)).into());
+            is_warm.set((rehearsals.is_some() && self.has_blocks.load(Ordering::Relaxed)).into());
             let rest = (began.elapsed() * REST).clamp(PACE, LONGEST);
             // However often somebody asks, the standby rests for a moment.
             tokio::time::sleep(PACE).await;

@@ -11,6 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_ops::outage::Outage;
 use holdfast_store::postgres::{Presence, PresenceRow};
 use tokio::time::sleep;
 
@@ -29,12 +30,21 @@ impl Replica {
         }
         let address = own_address::listening(&self.config).await;
         let process = RandomState::new().hash_one(()) as u32;
+        let warnings = Outage::default();
         for beat in 0..=u32::MAX {
             let settings = self.config.fingerprints(self.operators.roles().as_ref()).0;
-            let own = Presence { name: self.name.clone(), process, beat, address, settings };
+            let has_failed_rehearsal =
+                self.health.lock().unwrap_or_else(PoisonError::into_inner).failed_rehearsal.is_some();
+            let own = Presence { name: self.name.clone(), process, beat, address, settings, has_failed_rehearsal };
             // Another loop reports an outage of Postgres.
             if let Ok(rows) = self.reader.exchange_presence(&own).await {
                 self.health.lock().unwrap_or_else(PoisonError::into_inner).processes.note(&own, rows, Instant::now());
+            }
+            if self.node().is_some()
+                && let Some(standby) = self.failed_standby()
+                && warnings.failed()
+            {
+                tracing::warn!(%standby, "a standby could not take over: do not stop this leader");
             }
             sleep(BEAT_INTERVAL).await;
         }
@@ -97,7 +107,14 @@ pub(super) mod tests {
     /// The process of the replica `name` on the machine 10.0.0.`machine`.
     pub fn row(name: char, machine: u8) -> PresenceRow {
         let address = SocketAddr::from(([10, 0, 0, machine], 9736));
-        let presence = Presence { name: name.into(), process: 1, beat: 0, address, settings: BTreeMap::new() };
+        let presence = Presence {
+            name: name.into(),
+            process: 1,
+            beat: 0,
+            address,
+            settings: BTreeMap::new(),
+            has_failed_rehearsal: false,
+        };
         PresenceRow { presence, name_hash: name.into(), standby_height: None, has_front: false }
     }
 
@@ -137,7 +154,14 @@ pub(super) mod tests {
         {
             let settings = [("alias".to_owned(), u32::MAX - beat)].into();
             let address = address.parse().unwrap();
-            let shown = Presence { name: "b".into(), process: u32::MAX, beat, address, settings };
+            let shown = Presence {
+                name: "b".into(),
+                process: u32::MAX,
+                beat,
+                address,
+                settings,
+                has_failed_rehearsal: beat == 0,
+            };
             let mut newer = shown.clone();
             newer.settings.insert("newer".into(), 3);
             theirs.exchange_presence(&newer).await.unwrap();

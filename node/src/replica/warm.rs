@@ -61,6 +61,8 @@ pub(super) struct Health {
     pub(super) gateway_settings: GatewaySettings,
     /// Whether a standby's last look at the stored node has found it sound. `None` before the first.
     pub(super) copy: Option<Result<(), String>>,
+    /// Why a standby's last rehearsal of a takeover has failed.
+    pub(super) failed_rehearsal: Option<String>,
 }
 
 impl Health {

@@ -1,9 +1,9 @@
-//! A leader hands over while payments flow, and none of them fails.
+//! A leader hands over while payments flow, and none of them fails. It refuses to if its standby could not take over.
 
 use std::{cell::Cell, time::Instant};
 
 use futures::future::join_all;
-use holdfast_local::{Client, Outcome, Probe, wait::wait_for};
+use holdfast_local::{Client, Outcome, Probe, Replica, wait::wait_for};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{PROMPT, Scene};
 
@@ -22,6 +22,36 @@ async fn p3_handover_passes_the_lead_and_fails_no_payment() {
     let (sent, summary) = stream.finish(&scene).await.unwrap();
     let failed: Vec<_> = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. })).collect();
     assert!(failed.is_empty(), "{summary:?}: {failed:?}");
+
+    a_failed_rehearsal_stops_a_handover_unless_it_is_forced(&scene, second, first).await;
+}
+
+/// `standby` has handed over, and starts again.
+async fn a_failed_rehearsal_stops_a_handover_unless_it_is_forced(scene: &Scene, leader: &Replica, standby: &Replica) {
+    // The leader does not notice that an open channel has lost its monitor, and only LDK's reading of the manager does.
+    let lose_monitor = "UPDATE holdfast.monitors SET archived_at = now()
+        WHERE channel_id = (SELECT channel_id FROM holdfast.monitors ORDER BY 1 LIMIT 1)";
+    let database = scene.postgres().client().await.unwrap();
+    database.batch_execute(lose_monitor).await.unwrap();
+    standby.process().wait_exit(PROMPT).unwrap();
+    standby.start().await.unwrap();
+    // The end of the last payment may have written the whole monitor again.
+    database.batch_execute(lose_monitor).await.unwrap();
+
+    leader.process().logged("a standby could not take over", 2 * PROMPT).await.unwrap();
+    let names_cause = async || {
+        let report = String::from_utf8(scene.cli(&["doctor"]).stdout)?;
+        let is_found = report.contains("standby-rehearsal") && report.contains("Missing ChannelMonitor");
+        Ok(Probe::when(is_found, (), || report))
+    };
+    scene.wait_for("the doctor to name the cause", PROMPT, names_cause).await.unwrap();
+    let refusal = scene.fails(&["leader", "handover"]);
+    assert!(refusal.contains("standby-rehearsal") && refusal.contains("--force"), "{refusal}");
+    assert_eq!(scene.leader().await.unwrap().0.name(), leader.name());
+
+    scene.ok(&["leader", "handover", "--force"]);
+    let exit = standby.process().wait_exit(PROMPT).unwrap();
+    assert_eq!(exit.code(), Some(65), "the rehearsal was wrong: {}", standby.process().log_tail(10));
 }
 
 /// Requests that are under way ask the signer after the next leader has raised the term.

@@ -87,9 +87,9 @@ async fn a_handover_of_an_older_term_does_nothing() {
     let handovers = fake.handovers.clone();
     let fixture = Fixture::of(fake).await;
     let mut operator = fixture.client(Role::Operator, "o").await;
-    let answer = operator.handover(v1::HandoverRequest { term: Some(6) }).await.unwrap().into_inner();
+    let answer = operator.handover(v1::HandoverRequest { term: Some(6), force: false }).await.unwrap().into_inner();
     assert_eq!((answer.term, *handovers.lock().unwrap()), (7, 0));
-    operator.handover(v1::HandoverRequest { term: Some(7) }).await.unwrap();
+    operator.handover(v1::HandoverRequest { term: Some(7), force: false }).await.unwrap();
     assert_eq!(*handovers.lock().unwrap(), 1);
 }
 

@@ -16,17 +16,21 @@ pub enum Command {
     /// Show which replica leads, how each one answers, and the latest failovers
     Show,
     /// Let another replica lead, once payments in flight have finished
-    Handover,
+    Handover {
+        /// Hand over even if a standby has failed its rehearsal of a takeover. The node may be left without a leader
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 pub async fn run(cluster: &Cluster, command: Command) -> Result<Output, Failure> {
     match command {
         Command::Show => show(&cluster.look(false).await?),
-        Command::Handover => {
+        Command::Handover { force } => {
             let leading = |seen: &Seen| seen.answer.as_ref().ok().filter(|a| a.leader.leading).map(|a| a.leader.term);
             // Names the term, so that a repeated request does not end a later one.
             let term = cluster.look(true).await?.iter().find_map(leading);
-            let request = v1::HandoverRequest { term };
+            let request = v1::HandoverRequest { term, force };
             let done = cluster.on_leader(Call::Patient(None), async |mut c| c.handover(request).await).await?;
             let text = format!(
                 "the leader of term {} has handed over; `holdfast leader show` names the next one",

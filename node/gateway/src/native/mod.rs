@@ -157,7 +157,7 @@ async fn handover(call: Call, request: v1::HandoverRequest) -> Result<v1::Handov
         Some(term) => term,
         None => call.info().await?.term,
     };
-    ask!(call, handover, v1::HandoverRequest { term: Some(term) }).await
+    ask!(call, handover, v1::HandoverRequest { term: Some(term), ..request }).await
 }
 
 async fn pay_invoice(call: Call, mut request: v1::PayInvoiceRequest) -> Result<v1::Payment, Status> {

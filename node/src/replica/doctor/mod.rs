@@ -317,8 +317,9 @@ impl Replica {
         if !servers.iter().any(|server| server.result.as_ref().is_ok_and(can_write)) {
             return Err(Problem::Outage("no server of Postgres lets it write".into()));
         }
-        let copy = self.health.lock().unwrap_or_else(PoisonError::into_inner).copy.clone();
-        copy.ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?.map_err(Problem::Fault)
+        let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let copy = health.copy.clone().ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?;
+        copy.err().or_else(|| health.failed_rehearsal.clone()).map_or(Ok(()), |why| Err(Problem::Fault(why)))
     }
 
     /// `None` on a standby.

@@ -3,7 +3,7 @@
 use holdfast_model::{Loaded, Versions};
 use holdfast_postgres::{Deadline, Failure, PgConfig, Session, answered};
 
-use super::{chunks, load, purpose, saw_batch, versions::SERVER};
+use super::{StoreError, chunks, load, purpose, saw_batch, versions::SERVER};
 
 const LARGE: usize = 1 << 20;
 
@@ -70,4 +70,12 @@ impl PgFollower {
         (self.session, self.seen) = (is_small.then_some(session), newest);
         Ok(changes)
     }
+}
+
+/// Reads the node's id and the whole node, on a session that cannot write. Does not wait for a server that is down.
+pub async fn read_whole(config: &PgConfig) -> Result<(Vec<u8>, Result<Loaded, StoreError>), Failure> {
+    let session = Session::connect(config, purpose::FOLLOW).await?;
+    session.client.batch_execute("SET default_transaction_read_only = on").await?;
+    let node_id = session.client.query_one("SELECT node_id FROM holdfast.node", &[]).await?.try_get(0)?;
+    Ok((node_id, load::whole(&session.client, &Versions::default()).await?))
 }

@@ -50,7 +50,7 @@ pub use activity::{Activity, ReplicaRow};
 pub use caches::PgCaches;
 pub use commit::{NodeIdentity, PgStore, StoreStats};
 pub use events::{EventRow, EventSpan};
-pub use follow::PgFollower;
+pub use follow::{PgFollower, read_whole};
 pub use imported::PageOutcome;
 pub use migrate::migrate;
 pub use presence::{Presence, PresenceRow};

@@ -30,6 +30,8 @@ pub struct Presence {
     pub address: SocketAddr,
     /// A hash of each setting, by its name. Others see only the settings that they show themselves.
     pub settings: BTreeMap<String, u32>,
+    /// Whether its last rehearsal of a takeover has failed.
+    pub has_failed_rehearsal: bool,
 }
 
 /// What one session shows.
@@ -52,6 +54,8 @@ const BEAT: i32 = FIRST_FACT + 2;
 const PORT: i32 = FIRST_FACT + 3;
 /// The address as IPv6, most significant part first.
 const IP: [i32; 4] = [FIRST_FACT + 4, FIRST_FACT + 5, FIRST_FACT + 6, FIRST_FACT + 7];
+/// A process shows this fact only while it is true.
+const FAILED_REHEARSAL: i32 = FIRST_FACT + 8;
 
 /// A session has its name from [`PgReader::activity`].
 const SESSIONS: &str =
@@ -71,6 +75,7 @@ impl PgReader {
         let mut facts =
             vec![(NAME, hash(&own.name)), (PROCESS, own.process), (BEAT, own.beat), (PORT, own.address.port().into())];
         facts.extend(IP.into_iter().zip([96, 64, 32, 0].map(|shift| (ip.to_bits() >> shift) as u32)));
+        facts.extend(own.has_failed_rehearsal.then_some((FAILED_REHEARSAL, 0)));
         facts.extend(settings.iter().map(|(name, class)| (*class, own.settings[*name])));
         let locks = facts.into_iter().map(|(class, value)| (class, value.cast_signed()));
         self.hold_shared_locks(i32::MIN..=-1, locks.collect()).await?;
@@ -94,6 +99,7 @@ fn presence_row(name: String, facts: &BTreeMap<i32, u32>, settings: &[(&String, 
         beat: fact(BEAT)?,
         address: SocketAddr::new(Ipv6Addr::from_bits(ip).to_canonical(), fact(PORT)?.try_into().ok()?),
         settings: settings.iter().filter_map(|(name, class)| Some(((*name).clone(), fact(*class)?))).collect(),
+        has_failed_rehearsal: fact(FAILED_REHEARSAL).is_some(),
     };
     Some(PresenceRow {
         presence,

@@ -49,7 +49,7 @@ pub async fn there_and_back(cluster: &Cluster, report: &mut Report) {
 
 /// Returns the next leader, once as many channels are usable as before.
 async fn hand_over(cluster: &Cluster, from: &v1::GetInfoResponse) -> Result<v1::GetInfoResponse, String> {
-    let request = v1::HandoverRequest { term: Some(from.term) };
+    let request = v1::HandoverRequest { term: Some(from.term), force: false };
     let done = cluster.on_leader(Call::Quick(None), async |mut c: Client| c.handover(request).await).await;
     done.map_err(|failure| failure.message)?;
     let resumed = async || match leader(cluster).await? {
