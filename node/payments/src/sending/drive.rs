@@ -101,8 +101,15 @@ impl Sending {
         Ok(())
     }
 
-    /// Drops the record of a payment that has ended under a leader of version 0.3, which knows no records.
     async fn adopt(&self, id: [u8; 32], record: &Record) -> Result<(), Error> {
+        // Each rollback on the way to version 0.3 has rewritten the record without its number.
+        let is_open = record.attempt != 0 || self.is_still_open(id, record).await?;
+        block_in_place(|| self.calls.queue().with_state(|locked| self.accepted.adopt(locked, id, is_open)));
+        Ok(())
+    }
+
+    /// False if the payment has ended under a leader of version 0.3, which knows no records.
+    async fn is_still_open(&self, id: [u8; 32], record: &Record) -> Result<bool, Error> {
         let row = match &record.key {
             Some(key) => self.calls.reader().attempt(key).await?,
             None => self.outbound_row(id).await?,
@@ -110,9 +117,7 @@ impl Sending {
         if let Some(paid) = self.paid_meanwhile(id, record).await? {
             block_in_place(|| self.calls.queue().with_state(|locked| self.accepted.end(locked, paid)));
         }
-        let is_open = row.is_some_and(|row| row.status == PaymentStatus::Pending);
-        block_in_place(|| self.calls.queue().with_state(|locked| self.accepted.adopt(locked, id, is_open)));
-        Ok(())
+        Ok(row.is_some_and(|row| row.status == PaymentStatus::Pending))
     }
 
     /// Asks the signers, unless they have agreed already. Waits while they are unavailable.
