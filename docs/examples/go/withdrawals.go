@@ -54,6 +54,10 @@ func (b backend) settle(ctx context.Context, w withdrawal) error {
 	switch err := b.send(ctx, w); status.Code(err) {
 	case codes.OK:
 	case codes.FailedPrecondition, codes.PermissionDenied, codes.InvalidArgument, codes.AlreadyExists:
+		// A pause of the signers ends, and the same request then succeeds.
+		if errorInfo(err).GetMetadata()["rule"] == "paused" {
+			return err
+		}
 		// A refused retry says nothing about the first call, so this is no reason to refund.
 		log.Printf("withdrawal %s is refused: %v", w.id, err)
 	default:
@@ -71,12 +75,14 @@ func (b backend) settle(ctx context.Context, w withdrawal) error {
 func (b backend) send(ctx context.Context, w withdrawal) error {
 	if w.kind == "lightning" {
 		// With AmountMsat, the gateway refuses an invoice for another amount than the customer was charged.
+		// With AllowInternal, the node settles another customer's invoice, and reports it like any deposit.
 		_, err := b.node.PayInvoice(ctx, &nodev1.PayInvoiceRequest{
 			IdempotencyKey: w.id,
 			Invoice:        w.destination,
 			AmountMsat:     &w.amountMsat,
 			MaxFeeMsat:     &w.feeMsat,
 			Wait:           durationpb.New(0),
+			AllowInternal:  true,
 		})
 		return err
 	}
@@ -114,10 +120,15 @@ func (b backend) lookUp(ctx context.Context, w withdrawal) (string, error) {
 
 // isUnknown goes by the reason, because a bare status code may come from a proxy.
 func isUnknown(err error) bool {
+	return errorInfo(err).GetReason() == "NOT_FOUND"
+}
+
+// errorInfo returns the details of an error of Holdfast, or nil for any other error.
+func errorInfo(err error) *errdetails.ErrorInfo {
 	for _, detail := range status.Convert(err).Details() {
-		if info, ok := detail.(*errdetails.ErrorInfo); ok {
-			return info.Domain == "holdfast" && info.Reason == "NOT_FOUND"
+		if info, ok := detail.(*errdetails.ErrorInfo); ok && info.Domain == "holdfast" {
+			return info
 		}
 	}
-	return false
+	return nil
 }

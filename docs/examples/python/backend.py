@@ -73,12 +73,15 @@ def settle_withdrawals() -> None:
 
 
 def send(client: AuthenticatedClient, withdrawal: sqlite3.Row) -> None:
-    """Sends the stored request under its key, and raises unless the gateway accepts or refuses it."""
+    """Sends the stored request under its key, and raises unless the gateway accepts it, or refuses it for good."""
     key, to, amount, fee = (withdrawal[name] for name in ("id", "destination", "amount_msat", "fee_msat"))
     answer: object
     if withdrawal["kind"] == "lightning":
         # With `amount_msat`, the gateway refuses an invoice for another amount than the customer was charged.
-        payment = models.PayInvoiceBody(invoice=to, amount_msat=str(amount), max_fee_msat=str(fee), wait="0s")
+        # With `allow_internal`, the node settles another customer's invoice, and reports it like any deposit.
+        payment = models.PayInvoiceBody(
+            invoice=to, amount_msat=str(amount), max_fee_msat=str(fee), wait="0s", allow_internal=True
+        )
         answer = pay_invoice.sync(client=client, body=payment, idempotency_key=key)
     else:
         coins = models.SendCoinsBody(
@@ -86,7 +89,8 @@ def send(client: AuthenticatedClient, withdrawal: sqlite3.Row) -> None:
         )
         answer = send_coins.sync(client=client, body=coins, idempotency_key=key)
     if isinstance(answer, models.Error):
-        if answer.reason not in REFUSALS:
+        # A pause of the signers ends, and the same request then succeeds.
+        if answer.reason not in REFUSALS or answer.rule == "paused":
             raise GatewayError(answer)
         # A refused retry says nothing about the first call, so this is no reason to refund.
         logging.getLogger().warning("withdrawal %s is refused: %s", key, answer.message)

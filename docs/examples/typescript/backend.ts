@@ -42,7 +42,7 @@ async function settleWithdrawals(): Promise<never> {
   }
 }
 
-/** Sends the stored request under its key, and throws unless the gateway accepts or refuses it. */
+/** Sends the stored request under its key, and throws unless the gateway accepts it, or refuses it for good. */
 async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal): Promise<void> {
   const params = { header: { "Idempotency-Key": id } };
   const sat = (msat: string) => String(BigInt(msat) / 1000n);
@@ -51,7 +51,8 @@ async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal
       ? await gateway(token()).POST("/holdfast/v1/payments/invoice", {
           params,
           // With `amount_msat`, the gateway refuses an invoice for another amount than the customer was charged.
-          body: { invoice: destination, amount_msat, max_fee_msat: fee_msat, wait: "0s" },
+          // With `allow_internal`, the node settles another customer's invoice, and reports it like any deposit.
+          body: { invoice: destination, amount_msat, max_fee_msat: fee_msat, wait: "0s", allow_internal: true },
         })
       : await gateway(token()).POST("/holdfast/v1/wallet/transactions", {
           params,
@@ -63,7 +64,8 @@ async function send({ id, kind, destination, amount_msat, fee_msat }: Withdrawal
           },
         });
   if (data) return;
-  if (!REFUSALS.includes(error?.reason)) throw new Error(JSON.stringify(error));
+  // A pause of the signers ends, and the same request then succeeds.
+  if (!REFUSALS.includes(error?.reason) || error.rule === "paused") throw new Error(JSON.stringify(error));
   // A refused retry says nothing about the first call, so this is no reason to refund.
   console.error(`withdrawal ${id} is refused: ${error.message}`);
 }

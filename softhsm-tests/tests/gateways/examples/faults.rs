@@ -41,6 +41,7 @@ async fn play(language: &str) -> Result<()> {
     story.balances_agree().await?;
     story.reorganise_deposit().await?;
     story.refund_what_fails().await?;
+    story.pay_another_customer_after_a_pause().await?;
 
     // These two stay open through the next faults, so the back end keeps repeating them.
     exchange.scene.unconfirmed_payment(&story.withdraw_on_chain("unconfirmed").await?).await?;
@@ -58,7 +59,7 @@ const ONCHAIN_SAT: u64 = 30_000;
 struct Story<'a> {
     exchange: &'a Exchange,
     withdrawals: Vec<Withdrawal>,
-    /// What each of the [`CUSTOMERS`] has sent.
+    /// What each of the [`CUSTOMERS`] has sent, less what they have spent on paying other customers.
     deposited_sat: [u64; 2],
 }
 
@@ -103,6 +104,35 @@ impl Story<'_> {
             assert_eq!(self.exchange.backend.rest.call("POST /withdrawals", request).await?.0, 400, "{id}");
         }
         Ok(())
+    }
+
+    /// Ann and Ben withdraw to Cleo's invoice and address, while the signers are paused.
+    async fn pay_another_customer_after_a_pause(&mut self) -> Result<()> {
+        let exchange = self.exchange;
+        let scene = &exchange.scene;
+        let request = json!({ "customer": "cleo", "amount_msat": (LIGHTNING_SAT * 1000).to_string() });
+        let invoice = exchange.ask("POST /invoices", request, "invoice").await?;
+        let address = exchange.ask("POST /addresses", json!({ "customer": "cleo" }), "address").await?;
+        scene.in_flight(0).await?;
+        scene.ok(&["signer", "pause"]);
+        let first = self.withdrawals.len();
+        self.withdraw("internal", true, invoice, LIGHTNING_SAT).await?;
+        self.withdraw("internal-onchain", false, address.clone(), ONCHAIN_SAT).await?;
+        self.fails_again("internal").await?;
+        self.fails_again("internal-onchain").await?;
+        scene.ok(&["signer", "resume"]);
+
+        self.ends("internal", "paid").await?;
+        exchange.has_balance("cleo", LIGHTNING_SAT).await?;
+        scene.unconfirmed_payment(&address.parse::<Address<_>>()?.assume_checked()).await?;
+        scene.mine(6).await?;
+        self.ends("internal-onchain", "paid").await?;
+        exchange.has_balance("cleo", LIGHTNING_SAT + ONCHAIN_SAT).await?;
+        // The judge asks only outsiders what they have received.
+        for (left_sat, internal) in self.deposited_sat.iter_mut().zip(self.withdrawals.split_off(first)) {
+            *left_sat -= internal.sat + internal.fee_sat();
+        }
+        self.balances_agree().await
     }
 
     async fn kill_gateway_and_leader(&mut self) -> Result<()> {
