@@ -23,7 +23,7 @@ use rcgen::{
 use rustls::pki_types::{CertificateDer, ServerName, pem::PemObject};
 use zeroize::Zeroizing;
 
-pub use self::revoke::revoke;
+pub use self::revoke::{is_valid, revoke};
 use crate::{
     identity::{Identity, IdentityError, Role},
     tls::{Credentials, IdentityProblem, TlsError, hosts_of, identity_of, parse, read_private, uri_of},

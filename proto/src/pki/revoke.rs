@@ -61,3 +61,16 @@ pub fn revoke(dir: &Path, certificates: &[PathBuf]) -> Result<PathBuf, PkiError>
     durable::replace(&file, pem.as_bytes(), 0o644).map_err(|source| PkiError::Write { file: file.clone(), source })?;
     Ok(file)
 }
+
+/// Whether the authority in `dir` has issued this certificate, which has neither expired nor been revoked.
+pub fn is_valid(dir: &Path, certificate: &Path) -> Result<bool, PkiError> {
+    let file = dir.join(CA_CERTIFICATE);
+    let pem = read(&file)?;
+    let own = first_certificate(pem.as_bytes(), &file)?;
+    let own = parse(&own).map_err(|problem| TlsError::Identity { file: file.clone(), problem })?;
+    let der = first_certificate(read(certificate)?.as_bytes(), certificate)?;
+    let parsed = parse(&der).map_err(|problem| TlsError::Identity { file: certificate.to_owned(), problem })?;
+    let revoked = Revoked::read(pem.as_bytes(), &file)?;
+    let is_revoked = revoked.serials_of(own.subject().as_raw()).any(|serial| serial == parsed.raw_serial());
+    Ok(!is_revoked && parsed.validity().is_valid() && parsed.verify_signature(Some(own.public_key())).is_ok())
+}

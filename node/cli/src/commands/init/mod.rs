@@ -15,6 +15,7 @@ mod operators;
 mod parsers;
 mod platform;
 mod protections;
+mod removed;
 mod settings;
 mod stale;
 mod standard;
@@ -159,6 +160,7 @@ impl Init {
             must_state_rights(&description, self.description.as_deref().unwrap_or(&own))?;
         }
         disk::put(&out.join(HAS_ROLES), "", 0o600)?;
+        removed::remember(&description, &out)?;
         authority.rotate(&self.rotate)?;
         let folders = Folders::new(&description, &authority, &self.postgres_scripts);
         let (steps, warnings) = folders.and_then(|folders| folders.write(&out)).map_err(|mut failure| {
@@ -193,6 +195,7 @@ impl Init {
         }
         notes.extend(mistakes.iter().chain(&rights).chain(&warnings).map(|doubt| format!("warning: {doubt}")));
         notes.extend(authority.gateway_warning());
+        notes.extend(removed::warnings(&description, &self.out)?);
         if description.alertmanagers.is_empty() && description.kubernetes.is_none() {
             let monitor = if description.monitor.is_none() { "`monitor` and " } else { "" };
             notes.push(format!("alerts reach nobody until machines.toml has {monitor}`alertmanagers`"));
