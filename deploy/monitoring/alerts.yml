@@ -310,6 +310,13 @@ groups:
           description: >-
             All later events wait behind it. The gateways' logs have the receiver's answer. Fix the receiver before the node deletes
             the events, after keep_days in [events].
+      - alert: HoldfastMacaroonExpires
+        expr: holdfast_gateway_macaroons_expiring > 0
+        labels: {severity: ticket}
+        annotations:
+          summary: Clients of {{ $labels.instance }} use {{ $value }} macaroons that expire within 14 days
+          description: The doctor names them. Give each client a new macaroon, and revoke its old one.
+          runbook: docs/how-to/gateway.md#make-a-macaroon-for-each-client
       - alert: HoldfastReceiptOverdue
         expr: holdfast_gateway_receipts_overdue{job="holdfast-gateway"} > 0
         for: 10m

@@ -63,6 +63,17 @@ tests:
           - {labels: '{alertname="HoldfastCertificateExpires",instance="g"}', value: 1}
           - {labels: '{alertname="HoldfastCertificateExpiresSoon",instance="g"}', value: 1}
 
+  - name: a macaroon that expires, until it is revoked
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_gateway_macaroons_expiring{instance="in use"}', values: '1x5'}
+      - {series: 'holdfast_gateway_macaroons_expiring{instance="revoked"}', values: '1x2 0x2'}
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertname="HoldfastMacaroonExpires",alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{instance="in use"}', value: 1}
+
   - name: receipts that stay overdue or never come, but not one that is late for minutes
     interval: 1m
     input_series:

@@ -2,6 +2,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
+    path::Path,
     sync::{Arc, Mutex, PoisonError},
     time::{Duration, Instant},
 };
@@ -15,6 +16,7 @@ use holdfast_proto::roles::OperatorRole;
 use hyper::{HeaderMap, header::AUTHORIZATION};
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
+    task::spawn_blocking,
     time::{sleep, timeout},
 };
 use tonic::Status;
@@ -22,12 +24,21 @@ use tonic::Status;
 use crate::{
     clock::LeaderClock,
     config::Limits,
-    token::{Token, TokenKey},
+    token::{
+        Token, TokenKey,
+        in_use::InUse,
+        list::{self, Rights},
+        revoked,
+    },
 };
 
 const LOOK: Duration = Duration::from_secs(1);
 /// If the list of revocations is older, calls wait for a new one.
 const FRESH: Duration = Duration::from_secs(5);
+/// A leader that has refused to list a macaroon, for example because of the gateway's role, is left alone for this long.
+const AFTER_REFUSAL: Duration = Duration::from_secs(60);
+/// The doctor hears of only so many macaroons that expire.
+const MOST_REPORTED: usize = 20;
 
 pub struct Access {
     pub key: TokenKey,
@@ -39,11 +50,23 @@ pub struct Access {
     listed: watch::Sender<Option<Instant>>,
     /// By token id. Only the key makes ids, so strangers cannot fill it.
     used: Mutex<HashMap<String, (Bucket, Arc<Semaphore>)>>,
+    in_use: InUse,
+    /// The term of the leader that last told us the revocations.
+    term: watch::Sender<Option<i64>>,
 }
 
 impl Access {
     pub fn new(key: TokenKey, limits: Limits, patience: Duration) -> Self {
-        Self { key, limits, patience, revoked: Default::default(), listed: Default::default(), used: Mutex::default() }
+        Self {
+            key,
+            limits,
+            patience,
+            revoked: Default::default(),
+            listed: Default::default(),
+            used: Mutex::default(),
+            in_use: InUse::default(),
+            term: Default::default(),
+        }
     }
 
     /// The token of the call `name`, which needs `role`. The call counts as open until the permit is dropped.
@@ -81,13 +104,15 @@ impl Access {
         let macaroon = headers.get("macaroon").or(headers.get("grpc-metadata-macaroon")).map(|value| value.as_bytes());
         let text = macaroon.or_else(bearer).ok_or_else(|| Status::unauthenticated("expected 1 macaroon, got 0"))?;
         let invalid = |why: &str| Status::unauthenticated(format!("verification failed: the macaroon {why}"));
-        let token = self.key.verify(text).map_err(invalid)?;
+        let (token, expiries) = self.key.verify(text).map_err(invalid)?;
         if token.has_expired() {
             return Err(invalid("has expired"));
         }
         if self.revoked.borrow().contains(&token.id) {
             return Err(invalid("was revoked"));
         }
+        let now_s = unix_now();
+        self.in_use.note(&token.id, Rights::seen(&token, &expiries, now_s), now_s);
         Ok(token)
     }
 
@@ -143,6 +168,9 @@ impl Access {
                         tracing::info!("the node answers again");
                     }
                     clock.set(list.now);
+                    if let Some(now) = list.now {
+                        self.term.send_if_modified(|term| term.replace(now.term) != Some(now.term));
+                    }
                     self.revoke(list.token_ids.clone());
                     self.listed.send_replace(Some(Instant::now()));
                     let _ = timeout(LOOK, self.restore_revocations(node, list.token_ids.into_iter().collect())).await;
@@ -152,6 +180,53 @@ impl Access {
             }
             sleep(LOOK).await;
         }
+    }
+
+    /// Runs until dropped. Obeys the revocations in this machine's `folder`, whatever the replicas say.
+    pub async fn follow_local_revocations(&self, folder: &Path) {
+        let outage = Outage::default();
+        loop {
+            sleep(LOOK).await;
+            let folder = folder.to_owned();
+            let loaded = spawn_blocking(move || revoked::load(&folder)).await;
+            match loaded.unwrap_or_else(|error| Err(error.to_string())) {
+                Ok(ids) => self.revoke(ids),
+                Err(error) if outage.failed() => tracing::error!(%error, "cannot read this machine's revocations"),
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Runs until dropped. Adds the macaroons that clients use to the node's list, which may lack older ones.
+    pub async fn keep_listed(&self, node: &Node) {
+        let mut terms = self.term.subscribe();
+        loop {
+            sleep(LOOK).await;
+            self.in_use.prune(&self.revoked.borrow(), unix_now());
+            let Some(term) = *terms.borrow_and_update() else { continue };
+            for (id, rights) in self.in_use.unlisted(term) {
+                if let Err(error) = list::register(node, &self.key, &id, &rights).await {
+                    tracing::info!(token = id, %error, "cannot add a macaroon to the node's list");
+                    let _ = timeout(AFTER_REFUSAL, terms.changed()).await;
+                    break;
+                }
+                self.in_use.mark_listed(&id, &rights, term);
+            }
+        }
+    }
+
+    /// Counts the macaroons in use that have expired or soon will.
+    pub fn expiring_count(&self) -> usize {
+        self.in_use.expiring(unix_now()).len()
+    }
+
+    /// Describes the earliest of those macaroons for the doctor.
+    pub fn expiring(&self) -> Vec<v1::ExpiringToken> {
+        let described = |(seconds, token_id): (i64, String)| v1::ExpiringToken {
+            token_id,
+            expire_time: Some(prost_types::Timestamp { seconds, nanos: 0 }),
+        };
+        self.in_use.expiring(unix_now()).into_iter().take(MOST_REPORTED).map(described).collect()
     }
 
     /// Repeats the revocations that a restored database lacks, for the gateways that start later.
@@ -186,4 +261,8 @@ impl Access {
 
 fn is_fresh(listed: &Option<Instant>) -> bool {
     listed.is_some_and(|at| at.elapsed() < FRESH)
+}
+
+fn unix_now() -> i64 {
+    time::OffsetDateTime::now_utc().unix_timestamp()
 }

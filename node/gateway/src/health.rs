@@ -80,5 +80,5 @@ fn readiness(gateway: &Gateway, reached: &watch::Receiver<Instant>) -> Result<()
 
 fn page(gateway: &Gateway, reached: &watch::Receiver<Instant>) -> String {
     let left = gateway.node.replicas().credentials.expires().duration_since(SystemTime::now()).unwrap_or_default();
-    gateway.metrics.page(readiness(gateway, reached).is_ok(), left)
+    gateway.metrics.page(readiness(gateway, reached).is_ok(), left, gateway.access.expiring_count())
 }

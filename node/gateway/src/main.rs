@@ -71,7 +71,7 @@ enum Command {
     Run(commands::run::Run),
     /// Create the files of [api] that are missing: a certificate for clients, its key, and the key for macaroons
     Init(commands::init::Init),
-    /// Make and revoke macaroons, with which clients log in
+    /// Make, list and revoke macaroons, with which clients log in
     #[command(subcommand)]
     Token(commands::token::Command),
     /// Copy the invoices and payments of a running LND, so that your software can move here. Safe to repeat

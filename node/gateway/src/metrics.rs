@@ -70,8 +70,8 @@ impl Metrics {
         self.delay.get_or_create(&[("webhook", webhook.into())]).set(seconds);
     }
 
-    /// `left` is the time until the certificate expires.
-    pub fn page(&self, is_ready: bool, left: Duration) -> String {
+    /// `left` is the time until the certificate expires, and `expiring` counts the macaroons that soon will.
+    pub fn page(&self, is_ready: bool, left: Duration, expiring: usize) -> String {
         let Metrics { calls, seconds, open, connections, deliveries, delay, overdue, unproven } = self;
         let mut registry = Registry::with_prefix("holdfast_gateway");
         holdfast_ops::log::register_metrics(&mut registry);
@@ -94,6 +94,8 @@ impl Metrics {
         registry.register("receipts_missing", "Events of payments that the signers do not confirm", unproven.clone());
         let help = "Time until its operator's certificate or the CA expires";
         registry.register("certificate_remaining_seconds", help, ConstGauge::new(left.as_secs().cast_signed()));
+        let help = "Macaroons that were used in the last week, and expire within 14 days or have expired";
+        registry.register("macaroons_expiring", help, ConstGauge::new(expiring as i64));
         let mut page = String::new();
         // Writing to a string cannot fail.
         let _ = encode(&mut page, &registry);

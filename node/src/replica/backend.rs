@@ -179,6 +179,10 @@ impl Backend for Replica {
             let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
             health.gateway_settings.hear(name, request.setting_hashes.into_iter().collect(), Instant::now());
         }
+        if !request.expiring_tokens.is_empty() {
+            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            health.macaroons.hear(request.expiring_tokens, Instant::now());
+        }
         let list = gateways::revoked_tokens(&*self.reader).await?;
         Ok(v1::ListRevokedTokensResponse { now: self.node().map(|node| node.gateways.now()), ..list })
     }

@@ -248,6 +248,14 @@ impl LeaderCalls for ApiCalls {
         Ok(revoked)
     }
 
+    async fn register_token(&self, request: v1::RegisterTokenRequest) -> Result<v1::RegisterTokenResponse, Error> {
+        self.0.gateways.register_token(request).await
+    }
+
+    async fn list_tokens(&self, request: v1::ListTokensRequest) -> Result<v1::ListTokensResponse, Error> {
+        Ok(self.0.gateways.list_tokens(&request))
+    }
+
     async fn hold_cursor(&self, request: v1::HoldCursorRequest) -> Result<v1::HoldCursorResponse, Error> {
         self.0.gateways.hold_cursor(request).await
     }

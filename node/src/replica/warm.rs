@@ -18,7 +18,7 @@ use prometheus_client::metrics::gauge::Gauge;
 
 use super::{
     Replica, away,
-    doctor::{FailedTakeovers, GatewayCertificates, GatewaySettings},
+    doctor::{ExpiringMacaroons, FailedTakeovers, GatewayCertificates, GatewaySettings},
     members::{self, Roster},
     presence::Processes,
 };
@@ -59,6 +59,7 @@ pub(super) struct Health {
     pub(super) rehearsals: Vec<Rehearsal>,
     pub(super) gateways: GatewayCertificates,
     pub(super) gateway_settings: GatewaySettings,
+    pub(super) macaroons: ExpiringMacaroons,
     /// Whether a standby's last look at the stored node has found it sound. `None` before the first.
     pub(super) copy: Option<Result<(), String>>,
     /// Why a standby's last rehearsal of a takeover has failed.

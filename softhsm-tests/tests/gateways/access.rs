@@ -4,6 +4,7 @@ use std::{collections::BTreeMap, fs, path::Path, process::Command};
 
 use anyhow::{Context, Result, ensure};
 use holdfast_local::{Deployment, Gateway, Probe, web};
+use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{
     BRIEF, PROMPT, Scene,
     rest::{Lines, Rest, text},
@@ -29,6 +30,7 @@ async fn a_token_opens_only_the_calls_of_its_role_and_only_while_it_is_valid() -
     a_refusal_keeps_the_connection(&gateway).await?;
     a_changed_token_is_refused(&gateway).await?;
     an_end_reaches_all_gateways_and_their_streams(&scene, &gateway, &other).await?;
+    no_revocation_misses_silently(&scene, &gateway).await?;
     limits_hold(&other).await
 }
 
@@ -186,7 +188,9 @@ async fn an_end_reaches_all_gateways_and_their_streams(scene: &Scene, one: &Gate
     let expiring = Rest::with_role(other, "read", &["--expiry", &format!("{}s", BRIEF.as_secs())])?;
     let expiring_stream = subscribe(&expiring).await?;
     let streams = [subscribe(&revoked).await?, expiring_stream];
-    one.command(&["token", "revoke", hint.split_whitespace().last().context("no id")?]).run()?;
+    // The command would also write into the folder that both gateways share here.
+    let token_id = hint.split_whitespace().last().context("no id")?.to_owned();
+    scene.leader().await?.1.revoke_token(v1::RevokeTokenRequest { token_id }).await?;
     for (mut stream, why) in streams.into_iter().zip(["was revoked", "has expired"]) {
         let error = stream.data().await?;
         assert!(error["code"] == 16 && stream.data().await.is_err(), "{why}: {error}");
@@ -199,6 +203,55 @@ async fn an_end_reaches_all_gateways_and_their_streams(scene: &Scene, one: &Gate
         assert!(status == 401 && text(&error["message"]).contains(why), "{status} {error}");
     }
     Ok(())
+}
+
+async fn no_revocation_misses_silently(scene: &Scene, gateway: &Gateway) -> Result<()> {
+    let listed = |name: &str| {
+        let list = gateway.command(&["token", "list"]).run()?;
+        let line = list.lines().find(|line| line.starts_with(name)).with_context(|| format!("{name} in {list}"))?;
+        anyhow::Ok(line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    };
+    let expiring = async |count: usize| {
+        let is_reported = async || {
+            let findings = scene.leader().await?.1.diagnose(v1::DiagnoseRequest {}).await?.into_inner().findings;
+            let is_named = findings.iter().any(|it| it.check == "macaroon-expires");
+            let counted = gateway.metric("macaroons_expiring").await?;
+            // The doctor's finding outlasts the last report by some seconds.
+            Ok(Probe::when(counted == count as f64 && (is_named || count == 0), (), || format!("{findings:?}")))
+        };
+        scene.wait_for(&format!("{count} macaroons to expire soon"), PROMPT, is_reported).await
+    };
+    let becomes_invalid = async |rest: &Rest| {
+        let is_refused = async || {
+            let (status, answer) = rest.call("GET /v1/getinfo", Value::Null).await?;
+            Ok(Probe::when(status == 401, (), || answer.to_string()))
+        };
+        scene.wait_for("the gateway to refuse a revoked macaroon", PROMPT, is_refused).await
+    };
+
+    let leaked = gateway.command(&["token", "new", "leaked", "--role", "spend", "--expiry", "3d"]).run()?;
+    let row = listed("leaked-")?;
+    assert_eq!(row[1..3], ["valid", "spend"]);
+    let id = &row[0];
+    let mistyped = format!("{}{}", &id[..id.len() - 1], if id.ends_with('0') { '1' } else { '0' });
+    let said = gateway.command(&["token", "revoke", &mistyped]).run().unwrap_err().to_string();
+    assert!(said.contains("status: 65") && said.contains(&format!("Did you mean {id}?")), "{said}");
+    let rest = Rest::of(gateway)?.bearer(leaked.trim());
+    rest.get("/v1/getinfo").await?;
+    expiring(1).await?;
+
+    let file = scene.folder().join("leaked.macaroon");
+    fs::write(&file, &leaked)?;
+    let said = gateway.command(&["token", "revoke", "--file", &file.display().to_string()]).run()?;
+    assert_eq!(said, format!("revoked {id}\n"));
+    assert_eq!(listed("leaked-")?[1], "revoked");
+    becomes_invalid(&rest).await?;
+    expiring(0).await?;
+
+    // A replica that confirms a revocation and drops it leaves only the command's copy.
+    let dropped = gateway.command(&["token", "new", "dropped", "--role", "read"]).run()?;
+    fs::write(gateway.certificate().with_file_name("revoked").join(&listed("dropped-")?[0]), "")?;
+    becomes_invalid(&Rest::of(gateway)?.bearer(dropped.trim())).await
 }
 
 async fn limits_hold(gateway: &Gateway) -> Result<()> {

@@ -56,6 +56,12 @@ async fn p6_a_restore_repeats_no_number_and_takes_no_revocation_back() -> Result
     assert_eq!(scene.ok(&["database", "accept-loss", "--yes"])["was_behind"], true);
     let (_, after) = sale(&scene, &rest).await?;
     assert!(after[0] > before[0] && after[1] > before[1], "{after:?} after {before:?}");
+    // The backup is older than the client's macaroon, so only its calls can have brought it back into the list.
+    let is_listed = async || {
+        let list = gateway.command(&["token", "list"]).run()?;
+        Ok(Probe::when(list.contains("\nspend-"), (), || list.clone()))
+    };
+    scene.wait_for("the macaroon to be listed again", PROMPT, is_listed).await?;
     let new = events(&scene).await?.split_off(kept.len());
     assert!(new.first() > lost.last(), "{new:?} after {lost:?}");
     Ok(())

@@ -65,7 +65,8 @@ impl Run {
         let lookups = resolve::lookups(config.lookup);
         let gateway = Arc::new(Gateway::new(replicas, patience, key, config.limits, receiving, lookups));
         block_on(async {
-            gateway.access.revoke(revoked::load(&revoked::folder(&config.api.token_key)).map_err(wrong_config)?);
+            let revocations = revoked::folder(&config.api.token_key);
+            gateway.access.revoke(revoked::load(&revocations).map_err(wrong_config)?);
             let mut signals = Signals::new().map_err(|error| (Exit::Software, format!("signals: {error}")))?;
             let listener = listen("api", config.api.listen)?;
             let health = config.health.map(|health| listen("health", health.listen)).transpose()?;
@@ -83,9 +84,12 @@ impl Run {
                     certificate_expire_time: Some(reported.first_expiry(&following.node.replicas().credentials).into()),
                     setting_hashes: fingerprints::current(&settings, &reported).0.into_iter().collect(),
                     host: host.clone(),
+                    expiring_tokens: following.access.expiring(),
                 };
                 tokio::join!(
                     following.feed.follow(&following.node),
+                    following.access.follow_local_revocations(&revocations),
+                    following.access.keep_listed(&following.node),
                     following.access.follow_revocations(&following.node, &following.clock, report)
                 )
             });

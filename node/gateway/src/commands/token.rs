@@ -1,6 +1,8 @@
 //! `holdfast-gateway token`.
 
 mod btcpay;
+mod list;
+mod revoke;
 
 use std::{
     io::{self, Write},
@@ -9,33 +11,36 @@ use std::{
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bitcoin::hashes::{Hash, sha256};
-use holdfast_client::{Node, v1};
+use holdfast_client::Node;
 use holdfast_input::value;
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{roles::OperatorRole, scope::Scope};
 use time::OffsetDateTime;
+use tokio::time::timeout;
 use zeroize::Zeroizing;
 
 use super::{ConfigFile, Failure, block_on, replicas, wrong_config};
 use crate::{
-    config::ApiConfig,
+    config::{ApiConfig, GatewayConfig},
     serve::certificate,
-    token::{self, Token, TokenKey},
+    token::{self, Token, TokenKey, list::Rights},
 };
+
+/// How long `list` and `revoke` look for a leader.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// `new` also works without a node, so it looks for a leader only briefly, and limits the whole attempt.
+const PATIENCE_OF_NEW: Duration = Duration::from_secs(2);
+const LONGEST_REGISTRATION: Duration = Duration::from_secs(10);
 
 #[derive(clap::Subcommand)]
 pub enum Command {
-    /// Make a macaroon and print it. Nothing stores it, so note its id, which goes to stderr
+    /// Make a macaroon and print it. The node lists its id and rights, but nothing stores the macaroon itself
     New(New),
-    /// Make all gateways refuse a macaroon within seconds, for good
-    Revoke {
-        #[command(flatten)]
-        file: ConfigFile,
-        /// The macaroon's id. The gateway's log names it with each payment
-        #[arg(value_parser = token::id::parse)]
-        id: String,
-    },
+    /// List the ids, rights and expiries of the macaroons
+    List(ConfigFile),
+    /// Make all gateways refuse a macaroon within seconds, for good. Exits with 65 if no listed macaroon has the id
+    Revoke(revoke::Revoke),
 }
 
 #[derive(clap::Args)]
@@ -93,30 +98,8 @@ impl Command {
     pub fn run(self) -> Result<Zeroizing<Vec<u8>>, Failure> {
         match self {
             Self::New(new) => new.run(),
-            Self::Revoke { file, id } => {
-                let config = file.load()?;
-                let node = Node::new(replicas(&config)?, Duration::from_secs(30));
-                let request = v1::RevokeTokenRequest { token_id: id.clone() };
-                let revoked = node.call(&request, |mut client, q| async move { client.revoke_token(q).await });
-                block_on(async {
-                    revoked.await.map_err(|failure| (Exit::Unavailable, format!("{failure}: try again")))
-                })?;
-                let folder = token::revoked::folder(&config.api.token_key);
-                if let Err(error) = token::revoked::add(&folder, &id) {
-                    eprintln!(
-                        "cannot keep a copy in {}: {error}: revoke the macaroon again if you restore the database",
-                        folder.display()
-                    );
-                }
-                if !token::id::is_checked(&TokenKey::load(&config.api.token_key).map_err(wrong_config)?, &id) {
-                    let why = format!(
-                        "{id} is revoked, but perhaps no macaroon has that id: it is mistyped, or from version 0.9 or earlier. \
-                         Compare it with the gateway's log, and check that the client is refused"
-                    );
-                    return Err((Exit::Data, why));
-                }
-                Ok(format!("revoked {id}\n").into_bytes().into())
-            }
+            Self::List(file) => Ok(list::run(&file)?.into_bytes().into()),
+            Self::Revoke(revoke) => Ok(revoke.run()?.into_bytes().into()),
         }
     }
 }
@@ -141,16 +124,16 @@ impl New {
         let expires =
             |left: Duration| OffsetDateTime::now_utc().checked_add(left.try_into().ok()?)?.replace_nanosecond(0).ok();
         let expires = self.expiry.map(|left| expires(left).ok_or_else(|| usage("--expiry is too long: leave it out")));
-        let api = self.file.load()?.api;
+        let config = self.file.load()?;
         let random = holdfast_client::new_key().map_err(|error| (Exit::Software, error.to_string()))?;
-        let key = TokenKey::load(&api.token_key).map_err(wrong_config)?;
+        let key = TokenKey::load(&config.api.token_key).map_err(wrong_config)?;
         let right = match (self.preimages, self.screening) {
             (true, _) => token::WITH_PREIMAGES,
             (_, true) => token::FOR_SCREENING,
             _ => "",
         };
         let token = Token {
-            id: token::id::new(&key, &self.name, &random, right),
+            id: token::id::new(&self.name, &random, right),
             role: self.role,
             expires: expires.transpose()?,
             payment_limit_msat: self.max_payment,
@@ -158,8 +141,12 @@ impl New {
             scope: self.scope.clone(),
         };
         let text = key.issue(&token).map_err(wrong_config)?;
-        let printed = self.for_client(&api, &text)?;
-        // If this cannot be written, there is nowhere left to report it.
+        let printed = self.for_client(&config.api, &text)?;
+        // If these lines cannot be written, there is nowhere left to report it.
+        if let Err((_, why)) = register(&config, &key, &token) {
+            let _ =
+                writeln!(io::stderr(), "warning: the macaroon works, but is unlisted until a client uses it: {why}");
+        }
         let _ = writeln!(io::stderr(), "to revoke this macaroon, run: holdfast-gateway token revoke {}", token.id);
         Ok(printed)
     }
@@ -195,4 +182,14 @@ impl New {
         };
         Ok((text + "\n").into_bytes().into())
     }
+}
+
+/// Adds a new macaroon to the node's list.
+fn register(config: &GatewayConfig, key: &TokenKey, token: &Token) -> Result<(), Failure> {
+    let node = Node::new(replicas(config)?, PATIENCE_OF_NEW);
+    let rights = Rights::issued(token);
+    block_on(async {
+        let registered = timeout(LONGEST_REGISTRATION, token::list::register(&node, key, &token.id, &rights)).await;
+        registered.unwrap_or_else(|_| Err("the node does not answer".into())).map_err(|why| (Exit::Unavailable, why))
+    })
 }

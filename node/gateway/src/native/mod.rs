@@ -276,6 +276,8 @@ mod tests {
                 "HoldCursor",
                 "ImportHistory",
                 "ListRevokedTokens",
+                "ListTokens",
+                "RegisterToken",
                 "ReserveBudget",
                 "RevealPreimage",
                 "RevokeToken",

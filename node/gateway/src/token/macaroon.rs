@@ -19,6 +19,10 @@ pub struct Macaroon<'a> {
 }
 
 impl<'a> Macaroon<'a> {
+    pub fn id(&self) -> String {
+        String::from_utf8_lossy(self.identifier).into_owned()
+    }
+
     pub fn sign(&self, root_key: &[u8]) -> Zeroizing<Vec<u8>> {
         let mut bytes = Zeroizing::new(vec![VERSION]);
         write(&mut bytes, LOCATION, b"holdfast");

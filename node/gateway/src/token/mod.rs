@@ -2,8 +2,12 @@
 //! have, so neither a replica nor the database can make one.
 
 pub mod id;
+pub mod in_use;
+pub mod list;
 mod macaroon;
 pub mod revoked;
+#[cfg(test)]
+pub mod testing;
 
 use std::path::Path;
 
@@ -73,14 +77,18 @@ impl Token {
         self.expires.is_some_and(|expires| expires <= OffsetDateTime::now_utc())
     }
 
-    /// Each caveat can only take something away.
-    fn restrict(&mut self, caveat: &[u8]) -> Option<()> {
+    /// Each caveat can only take something away. One with a time also adds that to `expiries`.
+    fn restrict(&mut self, caveat: &[u8], expiries: &mut Vec<OffsetDateTime>) -> Option<()> {
         fn lower<T: Ord + Copy>(limit: &mut Option<T>, to: T) {
             *limit = Some(limit.map_or(to, |before| before.min(to)));
         }
         match std::str::from_utf8(caveat).ok()?.split_once(' ')? {
             (ROLE, word) => self.role = self.role.min(role(word).ok()?),
-            (EXPIRY, time) => lower(&mut self.expires, OffsetDateTime::parse(time, &Rfc3339).ok()?),
+            (EXPIRY, time) => {
+                let time = OffsetDateTime::parse(time, &Rfc3339).ok()?;
+                expiries.push(time);
+                lower(&mut self.expires, time);
+            }
             (PAYMENT_LIMIT, msat) => lower(&mut self.payment_limit_msat, msat.parse().ok()?),
             (DAILY_LIMIT, msat) => lower(&mut self.daily_limit_msat, msat.parse().ok()?),
             (SCOPE, name) if self.scope.as_ref().is_none_or(|scope| scope.to_string() == name) => {
@@ -135,16 +143,22 @@ impl TokenKey {
         hex::encode(chain(chain(b"holdfast keysend", self.0.as_slice()).as_ref(), keysend.as_bytes()))
     }
 
-    /// The error completes "the token ...". Does not check expiry and revocation.
-    pub fn verify(&self, text: &[u8]) -> Result<Token, &'static str> {
+    /// Returns the token, and the times in all its caveats. The error completes "the token ...". Does not check expiry
+    /// and revocation.
+    pub fn verify(&self, text: &[u8]) -> Result<(Token, Vec<OffsetDateTime>), &'static str> {
         let bytes = Zeroizing::new(hex::decode(text.trim_ascii()).map_err(|_| "is not hex")?);
         let macaroon = Macaroon::verify(&bytes, &self.0)?;
-        let id = String::from_utf8_lossy(macaroon.identifier).into_owned();
-        let mut token = Token { id, role: OperatorRole::Admin, ..Token::nobody() };
+        let mut token = Token { id: macaroon.id(), role: OperatorRole::Admin, ..Token::nobody() };
+        let mut expiries = Vec::new();
         for caveat in macaroon.caveats {
-            token.restrict(caveat).ok_or("has a caveat that the gateway does not know")?;
+            token.restrict(caveat, &mut expiries).ok_or("has a caveat that the gateway does not know")?;
         }
-        Ok(token)
+        Ok((token, expiries))
+    }
+
+    /// Returns the id of the macaroon in these bytes if this key has made it, whatever caveats it has gained.
+    pub fn id_of(&self, bytes: &[u8]) -> Option<String> {
+        Macaroon::verify(bytes, &self.0).ok().map(|macaroon| macaroon.id())
     }
 }
 
@@ -163,37 +177,19 @@ pub fn name(text: &str) -> Result<String, String> {
 
 #[cfg(test)]
 mod tests {
+    use super::{
+        testing::{key, narrowed, shop},
+        *,
+    };
 
-    use super::*;
-
-    fn key(byte: u8) -> TokenKey {
-        TokenKey(Zeroizing::new(vec![byte; 32]))
-    }
-
-    fn shop() -> Token {
-        let expires = OffsetDateTime::from_unix_timestamp(1_900_000_000).ok();
-        Token {
-            id: "shop-1".into(),
-            role: OperatorRole::Spend,
-            expires,
-            payment_limit_msat: Some(5),
-            daily_limit_msat: Some(9),
-            scope: "shop".parse().ok(),
-        }
-    }
-
-    /// Adds a caveat as a client does, without the key.
-    fn narrowed(token: &str, caveat: &str) -> String {
-        let bytes = hex::decode(token).unwrap();
-        let (head, signature) = (&bytes[..bytes.len() - 35], &bytes[bytes.len() - 32..]);
-        let next = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, signature), caveat.as_bytes());
-        hex::encode([head, &[2, caveat.len() as u8], caveat.as_bytes(), &[0, 0, 6, 32], next.as_ref()].concat())
+    fn verified(text: &str) -> Result<Token, &'static str> {
+        key(1).verify(text.as_bytes()).map(|(token, _)| token)
     }
 
     #[test]
     fn no_change_to_a_token_gives_it_other_rights() {
         let text = key(1).issue(&shop()).unwrap();
-        assert_eq!(key(1).verify(text.as_bytes()), Ok(shop()));
+        assert_eq!(verified(&text), Ok(shop()));
         assert!(key(2).verify(text.as_bytes()).is_err());
         let bytes = hex::decode(&*text).unwrap();
         for at in 0..bytes.len() {
@@ -202,7 +198,7 @@ mod tests {
                 let mut changed = bytes.clone();
                 changed[at] ^= 1 << bit;
                 // The location is not signed.
-                assert!(key(1).verify(hex::encode(changed).as_bytes()).ok().is_none_or(|token| token == shop()));
+                assert!(verified(&hex::encode(changed)).ok().is_none_or(|token| token == shop()));
             }
         }
     }
@@ -218,7 +214,7 @@ mod tests {
         assert_eq!(gained(&screener), ["lnrpc.Lightning.ChannelAcceptor", "holdfast.node.v1.Node.ScreenChannels"]);
         let text = key(1).issue(&screener).unwrap();
         for caveat in ["role read", "scope shop"] {
-            assert!(gained(&key(1).verify(narrowed(&text, caveat).as_bytes()).unwrap()).is_empty(), "{caveat}");
+            assert!(gained(&verified(&narrowed(&text, caveat)).unwrap()).is_empty(), "{caveat}");
         }
         assert!(gained(&Token { id: "kyc-screening-1".into(), ..screener }).is_empty());
     }
@@ -226,7 +222,7 @@ mod tests {
     #[test]
     fn its_holder_can_narrow_a_token_and_never_widen_it() {
         let text = key(1).issue(&shop()).unwrap();
-        let with = |caveat| key(1).verify(narrowed(&text, caveat).as_bytes());
+        let with = |caveat| verified(&narrowed(&text, caveat));
         for wider in ["role admin", "daily-limit-msat 10", "payment-limit-msat 6", "time-before 2099-01-01T00:00:00Z"] {
             assert_eq!(with(wider), Ok(shop()));
         }
@@ -234,6 +230,6 @@ mod tests {
         assert!(with("time-before 2020-01-01T00:00:00.123456789Z").unwrap().has_expired());
         assert!(with("ipaddr 10.0.0.1").is_err() && with("role root").is_err() && with("scope mint").is_err());
         let admin = key(1).issue(&Token { role: OperatorRole::Admin, ..Token::nobody() }).unwrap();
-        assert_eq!(key(1).verify(narrowed(&admin, "daily-limit-msat 1").as_bytes()).unwrap().role, OperatorRole::Spend);
+        assert_eq!(verified(&narrowed(&admin, "daily-limit-msat 1")).unwrap().role, OperatorRole::Spend);
     }
 }

@@ -1,5 +1,5 @@
-//! A copy of the revocations that were made on this machine, which outlives a restore of the node's database: one empty
-//! file for each token, in a folder beside the key.
+//! A copy of the revocations that were made on this machine, which needs no trust in a replica, and outlives a restore of
+//! the node's database: one empty file for each token, in a folder beside the key.
 
 use std::{
     collections::HashSet,

@@ -9,6 +9,7 @@ mod budget;
 mod cursor;
 mod denials;
 mod fence;
+mod tokens;
 mod withdrawals;
 
 use std::{

@@ -15,6 +15,7 @@ mod leader;
 pub(super) mod leaderless;
 mod liquidity;
 mod loss;
+mod macaroons;
 mod pace;
 mod postgres;
 mod rehearsals;
@@ -47,7 +48,7 @@ use tokio::{
 
 pub(super) use self::{
     clients::GatewayCertificates, groups::GatewaySettings, growth::Trends, history::HistoryCheck,
-    takeovers::FailedTakeovers,
+    macaroons::ExpiringMacaroons, takeovers::FailedTakeovers,
 };
 use self::{
     clients::Screening,
@@ -234,6 +235,7 @@ impl Replica {
                 let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
                 findings.extend(health.gateways.judge(now));
                 findings.extend(health.gateway_settings.judge(Instant::now()));
+                findings.extend(health.macaroons.judge(now, Instant::now()));
             }
             if self.config.fronts.listen.is_some() {
                 findings.extend(fronts::judge(&node.hub().serving_fronts(), now));
