@@ -270,7 +270,7 @@ impl Sending {
         pause(Duration::ZERO)
     }
 
-    /// Returns the refusal, unless LDK still has the payment. It then fails only with a later event.
+    /// Returns the refusal only if the payment has failed. It stays pending while LDK has it, or while it may be paid.
     fn give_up(
         &self,
         locked: &CommitLock<'_>,
@@ -293,7 +293,10 @@ impl Sending {
             return Ok(());
         }
         self.accepted.fail_with(locked, id, None, reason, refusal.as_ref());
-        refusal.map_or(Ok(()), Err)
+        match refusal {
+            Some(error) if self.accepted.get(&id).is_none() => Err(error),
+            _ => Ok(()),
+        }
     }
 
     fn lacks_front(&self) -> bool {
