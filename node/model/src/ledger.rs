@@ -4,6 +4,9 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 
 pub use holdfast_proto::node::v1::LedgerEntryKind as EntryKind;
 
+/// The label of money that the node has sent to the signers' cold descriptor.
+pub const COLD_STORAGE: &str = "cold storage";
+
 /// Moves an amount from one account to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LedgerEntry {

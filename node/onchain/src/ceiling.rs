@@ -4,6 +4,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use bitcoin::{Amount, FeeRate, OutPoint};
 use holdfast_commit::queue::CommitLock;
+use holdfast_model::COLD_STORAGE;
 use holdfast_proto::error::Error;
 use holdfast_requests::{calls::pending::SendDetails, spend::is_denial};
 use holdfast_wallet::{Pays, Spend, WalletError};
@@ -74,7 +75,7 @@ impl Onchain {
             Ok(ReservedCoins::new(&self.wallet, built.map_err(wallet_error)?))
         };
         let (coins, _) = self.mempool().select(build).await?;
-        let sent = self.publish(turn, coins, SendDetails { label: "cold storage".into(), ..Default::default() }).await;
+        let sent = self.publish(turn, coins, SendDetails { label: COLD_STORAGE.into(), ..Default::default() }).await;
         if !sent.as_ref().is_err_and(is_denial) {
             index.used();
         }
