@@ -141,7 +141,7 @@ impl Cluster {
     async fn waiting_id(&self, order: &[u8]) -> Option<String> {
         let id = |order: &[u8]| Order::decode(order).ok().map(|order| order.id);
         let ours = id(&SignedOrder::decode(order).ok()?.order)?;
-        let signers = Signers::new(self.info().await.ok()?.signers.clone(), self.credentials().clone());
+        let signers = self.signers().await.ok()?;
         let all = policy::get(&signers).await.ok()?.waiting.into_iter();
         let digests: Vec<_> =
             all.filter(|it| id(&it.order).as_ref() == Some(&ours)).map(|it| digest(&it.order)).collect();
@@ -227,6 +227,11 @@ impl Cluster {
     pub async fn info(&self) -> Result<&v1::GetInfoResponse, Failure> {
         let call = async |mut c: Client| c.get_info(v1::GetInfoRequest {}).await;
         self.info.get_or_try_init(|| self.on_leader(Call::Quick(None), call)).await
+    }
+
+    /// Returns the signers that the leader uses.
+    pub async fn signers(&self) -> Result<Signers, Failure> {
+        Ok(Signers::new(self.info().await?.signers.clone(), self.credentials().clone()))
     }
 
     pub fn pins(&self) -> Option<&Pins> {

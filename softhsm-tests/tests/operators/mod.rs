@@ -13,6 +13,7 @@ mod ledger;
 mod monitoring;
 mod pages;
 mod python_client;
+mod rebalance;
 mod standard;
 mod tutorial;
 mod vault;

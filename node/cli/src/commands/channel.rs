@@ -4,6 +4,7 @@ use holdfast_ops::exit::Exit;
 use holdfast_proto::node::v1;
 use serde_json::json;
 
+use super::rebalance::Rebalance;
 use crate::{
     cluster::{Call, Client, Cluster},
     confirm,
@@ -34,6 +35,11 @@ pub enum Command {
     Open(Open),
     /// Close a channel, with the peer's agreement or by force
     Close(Close),
+    /// Move money from one channel to another, in steps that the daily allowance covers
+    #[command(
+        after_help = "--max-fee is for all steps together. Repeat the command with its idempotency key to continue."
+    )]
+    Rebalance(Rebalance),
     /// Set the fees for forwarding over a channel
     SetPolicy {
         /// The channel's id, short channel id or funding outpoint
@@ -152,6 +158,7 @@ impl Command {
             }
             Self::Open(open) => open.run(cluster).await,
             Self::Close(close) => close.run(cluster).await,
+            Self::Rebalance(rebalance) => rebalance.run(cluster).await,
             Self::SetPolicy { channel_id: name, base_fee, fee_ppm, cltv_delta } => {
                 let channel_id = name.id(cluster).await?;
                 let base_fee_msat = base_fee

@@ -22,6 +22,7 @@ pub mod peer;
 pub mod pki;
 pub mod policy;
 pub mod quarantine;
+pub mod rebalance;
 pub mod recover;
 pub mod refund;
 pub mod sealed;

@@ -373,7 +373,7 @@ fn spellings(payee: &str, offer: Option<&str>, msat: i64) -> Spellings {
 }
 
 /// Whether the node says that the key belongs to another request.
-fn is_of_key(failure: &Failure) -> bool {
+pub(super) fn is_of_key(failure: &Failure) -> bool {
     failure.rule() == Some(KEY_IN_USE) || failure.field.as_deref() == Some("idempotency_key")
 }
 
