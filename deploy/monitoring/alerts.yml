@@ -109,7 +109,7 @@ groups:
         # The other checks have alerts of their own.
         expr: >-
           max by (check) (holdfast_doctor_findings{severity="risk",
-          check!~"certificate|channel-slots|inbound-liquidity|ledger|postgres-copies|quarantine|replica-single|reserve|(replica|front|gateway)-differs"}) > 0
+          check!~"certificate|channel-slots|(in|out)bound-liquidity|ledger|postgres-copies|quarantine|replica-single|reserve|wallet-low|(replica|front|gateway)-differs"}) > 0
         for: 30m
         labels: {severity: ticket}
         annotations:
@@ -124,6 +124,22 @@ groups:
           summary: The channels can receive little more
           description: Payments to this node fail, and only their payers see it. `holdfast balance` shows how much is left.
           runbook: docs/how-to/channels.md#get-inbound-liquidity
+      - alert: HoldfastOutboundLiquidityLow
+        expr: max by (check) (holdfast_doctor_findings{severity="risk",check="outbound-liquidity"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The channels can send little more
+          description: Your payments will fail for lack of a route. `holdfast balance` shows how much is left.
+          runbook: docs/how-to/channels.md#open-a-channel
+      - alert: HoldfastWalletLow
+        expr: max by (check) (holdfast_doctor_findings{severity="risk",check="wallet-low"}) > 0
+        for: 10m
+        labels: {severity: ticket}
+        annotations:
+          summary: The wallet cannot pay its largest recent withdrawal again
+          description: Send money to `holdfast address`. `holdfast doctor` shows the amounts.
+          runbook: docs/how-to/wallet.md#the-wallet-reserve
       - alert: HoldfastSettingsDiffer
         expr: max by (check) (holdfast_doctor_findings{severity="risk",check=~"(replica|front|gateway)-differs"}) > 0
         # Machines differ during every rolling change.

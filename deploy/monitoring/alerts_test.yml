@@ -476,6 +476,18 @@ tests:
         eval_time: 50m
         exp_samples: [{labels: '{alertname="HoldfastInboundLiquidityLow"}', value: 1}]
 
+  - name: channels and a wallet that run dry fire one alert each
+    interval: 1m
+    input_series:
+      - {series: 'holdfast_doctor_findings{instance="a",check="outbound-liquidity",severity="risk"}', values: '1x45'}
+      - {series: 'holdfast_doctor_findings{instance="a",check="wallet-low",severity="risk"}', values: '1x45'}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{check!="",alertstate="firing"})
+        eval_time: 40m
+        exp_samples:
+          - {labels: '{alertname="HoldfastOutboundLiquidityLow"}', value: 1}
+          - {labels: '{alertname="HoldfastWalletLow"}', value: 1}
+
   - name: replicas that keep differing through a takeover fire one alert, and a rolling change or an accepted risk none
     interval: 1m
     input_series:

@@ -146,9 +146,8 @@ impl Replica {
         });
         let recheck = OptionFuture::from(self.node().is_none().then(|| timeout(PATIENCE, self.rechecks.ask())));
         let damage = OptionFuture::from(self.node().map(|_| self.history_check.findings(config)));
-        let received = self.node().map(|_| timeout(PATIENCE, self.reader.received_lately_msat(liquidity::LATELY)));
-        let received = OptionFuture::from(received);
-        let (_, servers, open, signers, leading, audits, export, clients, trends, histories, damage, received) = tokio::join!(
+        let usage = OptionFuture::from(self.node().map(|_| timeout(PATIENCE, liquidity::Usage::read(&self.reader))));
+        let (_, servers, open, signers, leading, audits, export, clients, trends, histories, damage, usage) = tokio::join!(
             recheck,
             join_all(servers),
             self.examine_open_connection(),
@@ -160,7 +159,7 @@ impl Replica {
             timeout(PATIENCE, self.reader.records(LightningNode::TRENDS)),
             timeout(PATIENCE, self.reader.large_histories(growth::NOTABLE_BYTES, growth::MANY_HTLCS)),
             damage,
-            received
+            usage
         );
         let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
         let mut attempts = Attempt::of_signers(&signers);
@@ -179,8 +178,8 @@ impl Replica {
         findings.extend(self.signer.signers().filter_map(|one| signers::judge_speed(&one, &us)));
         let balance = leading.as_ref().and_then(|facts| facts.balance.as_ref());
         findings.extend(loss::judge(&signers));
-        if let (Some(balance), Some(Ok(Ok(received_msat)))) = (balance, received) {
-            findings.extend(liquidity::judge(balance, received_msat));
+        if let (Some(balance), Some(Ok(Ok(usage)))) = (balance, usage) {
+            findings.extend(liquidity::judge(balance, &usage));
         }
         findings.extend(bitcoinds::judge(&self.bitcoind.status(), tip_age, self.config.network));
         findings.extend(audits.iter().flat_map(bitcoinds::judge_audit));

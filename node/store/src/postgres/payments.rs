@@ -4,8 +4,8 @@ use std::sync::LazyLock;
 use std::time::Duration;
 
 use holdfast_model::{
-    Direction, ExpiredInvoices, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind, PaymentOrder,
-    PaymentRow, PaymentStatus, ReadError, to_bigint,
+    COLD_STORAGE, Direction, ExpiredInvoices, KeyRow, OfferRow, PartHop, PartRow, PaymentFilter, PaymentKind,
+    PaymentOrder, PaymentRow, PaymentStatus, ReadError, to_bigint,
 };
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
@@ -61,6 +61,31 @@ impl PgReader {
             WHERE updated_at > now() - make_interval(secs => $1)";
         let sums = self.rows(sql, &[&within.as_secs_f64()], |row| Ok(row.try_get(0)?)).await?;
         Ok(sums.first().copied().map_or(0, from_bigint))
+    }
+
+    /// Like [`Self::received_lately_msat`], for what the node has paid to others.
+    pub async fn sent_lately_msat(&self, within: Duration) -> Result<u64, ReadError> {
+        // The conditions on `created_at` and on the other direction choose the indexes.
+        let sql = "SELECT holdfast.capped(sum(amount_msat)) FROM (
+                SELECT payment_id, status, amount_msat, updated_at FROM holdfast.payments
+                WHERE direction = 'outbound' AND created_at IS NOT NULL ORDER BY sequence DESC LIMIT 1000) AS newest
+            WHERE status = 'succeeded' AND updated_at > now() - make_interval(secs => $1) AND NOT EXISTS (
+                SELECT FROM holdfast.payments i
+                WHERE i.payment_id = newest.payment_id AND i.direction <> 'outbound' OFFSET 0)";
+        let sums = self.rows(sql, &[&within.as_secs_f64()], |row| Ok(row.try_get(0)?)).await?;
+        Ok(sums.first().copied().map_or(0, from_bigint))
+    }
+
+    /// The most that one payee has got from the wallet within this time. Transfers to cold storage do not count.
+    pub async fn largest_withdrawal_sat(&self, within: Duration) -> Result<u64, ReadError> {
+        let sql = "SELECT COALESCE(max(amount_msat), 0) / 1000 FROM holdfast.ledger l
+            WHERE kind = 'withdrawal' AND from_account = 'wallet' AND at > now() - make_interval(secs => $1)
+                AND NOT EXISTS (SELECT FROM holdfast.kv k
+                    WHERE k.primary_namespace = 'labels' AND k.secondary_namespace = 'tx'
+                        AND k.key = split_part(l.reference, ':', 1) AND k.value = $2)";
+        let cold = COLD_STORAGE.as_bytes();
+        let largest = self.rows(sql, &[&within.as_secs_f64(), &cold], |row| Ok(row.try_get(0)?)).await?;
+        Ok(largest.first().copied().map_or(0, from_bigint))
     }
 
     /// The payment with this id; if the node paid itself, the outbound one.

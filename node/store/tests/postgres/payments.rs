@@ -47,7 +47,7 @@ async fn a_batch_that_uses_an_idempotency_key_twice_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn only_inbound_payments_that_have_succeeded_lately_count_as_received() {
+async fn only_recent_successes_count_as_received_or_sent() {
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
     let reader = PgReader::new(server.config());
@@ -56,6 +56,9 @@ async fn only_inbound_payments_that_have_succeeded_lately_count_as_received() {
         (2, Direction::Inbound, PaymentStatus::Succeeded),
         (4, Direction::Inbound, PaymentStatus::Pending),
         (8, Direction::Outbound, PaymentStatus::Succeeded),
+        (16, Direction::Outbound, PaymentStatus::Failed),
+        // A rebalance.
+        (2, Direction::Outbound, PaymentStatus::Succeeded),
     ];
     let effect = |(id, direction, status): (u8, _, _)| {
         Effect::Payment(PaymentChange { amount_msat: Some(id.into()), ..payment(id, direction, status) })
@@ -63,6 +66,17 @@ async fn only_inbound_payments_that_have_succeeded_lately_count_as_received() {
     store.commit(&batch(all.map(effect).into())).await.unwrap();
     assert_eq!(reader.received_lately_msat(Duration::from_secs(3600)).await.unwrap(), 3);
     assert_eq!(reader.received_lately_msat(Duration::ZERO).await.unwrap(), 0);
+    assert_eq!(reader.sent_lately_msat(Duration::from_secs(3600)).await.unwrap(), 8);
+    assert_eq!(reader.sent_lately_msat(Duration::ZERO).await.unwrap(), 0);
+
+    let entries = "SELECT holdfast.book('withdrawal', 'wallet', 'outside', 5000, 'payout:0'),
+            holdfast.book('withdrawal', 'wallet', 'outside', 7000, 'excess:0'),
+            holdfast.book('withdrawal', 'channel:closed', 'outside', 9000, 'closed');
+        INSERT INTO holdfast.kv (primary_namespace, secondary_namespace, key, value)
+            VALUES ('labels', 'tx', 'payout', 'rent'), ('labels', 'tx', 'excess', 'cold storage')";
+    server.admin().await.batch_execute(entries).await.unwrap();
+    assert_eq!(reader.largest_withdrawal_sat(Duration::from_secs(3600)).await.unwrap(), 5);
+    assert_eq!(reader.largest_withdrawal_sat(Duration::ZERO).await.unwrap(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
