@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeMap, fmt, str::FromStr};
 
+use bitcoin::Txid;
 pub use holdfast_proto::node::v1::LedgerEntryKind as EntryKind;
 
 /// The label of money that the node has sent to the signers' cold descriptor.
@@ -19,12 +20,35 @@ pub struct LedgerEntry {
     pub block_height: Option<u32>,
     /// Whether it takes back an earlier entry.
     pub reversal: bool,
+    pub details: EntryDetails,
+}
+
+/// What an accountant needs to match an entry with other books.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct EntryDetails {
+    /// The key of the request that has ordered the payment or withdrawal, or has created the invoice.
+    pub idempotency_key: Option<String>,
+    /// The operator's label at the time of the entry.
+    pub label: Option<String>,
+    /// Whether the node has paid itself through the network.
+    pub is_rebalance: bool,
+    /// The wallet's transaction, or the one that has closed the channel.
+    pub txid: Option<Txid>,
 }
 
 impl LedgerEntry {
     pub fn new(kind: EntryKind, from: &Account, to: &Account, amount_msat: u64, reference: impl ToString) -> Self {
         let (from, to, reference) = (from.clone(), to.clone(), reference.to_string());
-        Self { kind, from, to, amount_msat, reference, block_height: None, reversal: false }
+        Self {
+            kind,
+            from,
+            to,
+            amount_msat,
+            reference,
+            block_height: None,
+            reversal: false,
+            details: EntryDetails::default(),
+        }
     }
 
     /// The entry that takes this one back.

@@ -4,6 +4,7 @@
 //! This crate may use the wallet, the chain, and `holdfast-lightning` with the crates below it. It needs the channels for
 //! the reserve that closes need. It knows no Lightning payment.
 
+pub mod annotations;
 mod bump;
 mod ceiling;
 mod consolidate;

@@ -217,8 +217,7 @@ BEGIN
     WHEN 'recalled' THEN
         PERFORM holdfast.apply_recalled(e);
     WHEN 'ledger' THEN
-        PERFORM holdfast.book(e->>'kind', e->>'from', e->>'to', (e->>'amount_msat')::bigint, e->>'reference',
-                              (e->>'block_height')::bigint, (e->>'reversal')::boolean);
+        PERFORM holdfast.book_entry(e);
     WHEN 'commits-lost' THEN
         PERFORM holdfast.skip_numbers(oid::regclass) FROM pg_class
             WHERE relkind = 'S' AND relnamespace = 'holdfast'::regnamespace;

@@ -50,13 +50,50 @@ END
 $$;
 COMMENT ON FUNCTION holdfast.book IS 'Adds an entry to the ledger, unless its amount is zero or null.';
 
+CREATE OR REPLACE FUNCTION holdfast.book_entry(e jsonb) RETURNS void LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, block_height, reversal,
+        idempotency_key, label, rebalance, txid)
+    SELECT e->>'kind', e->>'from', e->>'to', (e->>'amount_msat')::bigint, e->>'reference', (e->>'block_height')::bigint,
+        (e->>'reversal')::boolean, e->>'idempotency_key', e->>'label', (e->>'rebalance')::boolean, e->>'txid'
+    WHERE (e->>'amount_msat')::bigint <> 0;
+END
+$$;
+COMMENT ON FUNCTION holdfast.book_entry IS 'Adds an entry of the leader; part of apply_effect.';
+
+-- Both queries search only by the id. With the direction, Postgres could choose an index of the lists.
+CREATE OR REPLACE FUNCTION holdfast.payment_details(
+    p_id bytea, p_direction text, OUT idempotency_key text, OUT label text, OUT is_paid_by_us boolean
+) LANGUAGE plpgsql STABLE AS $$
+BEGIN
+    -- A service that wraps our invoice is paid under the same hash, but shows an invoice of its own. A payment along
+    -- given routes has no invoice, and its money arrives while it is pending.
+    SELECT max(p.label) FILTER (WHERE p.direction = p_direction),
+        count(*) = 2 AND count(DISTINCT lower(p.invoice COLLATE "C")) <= 1 AND bool_or(
+            p.direction = 'outbound' AND (p.status = 'pending' OR p.status = 'succeeded' AND p.invoice IS NOT NULL))
+    INTO label, is_paid_by_us FROM holdfast.payments p WHERE p.payment_id = p_id;
+
+    -- The keys of failed attempts have a copy of their row. A leader of 0.9 does not say which keys are those of attempts.
+    SELECT k.key INTO idempotency_key FROM holdfast.payment_keys k
+    WHERE k.payment_id = p_id AND CASE p_direction
+        WHEN 'outbound' THEN k.failed_attempt IS NULL AND k.is_attempt IS NOT FALSE ELSE NOT k.is_attempt END
+    ORDER BY k.at DESC, k.key DESC LIMIT 1;
+END
+$$;
+COMMENT ON FUNCTION holdfast.payment_details IS 'Returns the key and the label of a payment, and whether the node pays its own invoice under that id.';
+
 CREATE OR REPLACE FUNCTION holdfast.book_part() RETURNS trigger LANGUAGE plpgsql AS $$
 DECLARE
     received bytea[];
 BEGIN
-    INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, reversal)
-    SELECT entry.kind, entry.from_account, entry.to_account, entry.amount_msat, encode(part.payment_id, 'hex'), false
-    FROM new_parts part,
+    INSERT INTO holdfast.ledger (kind, from_account, to_account, amount_msat, reference, reversal,
+        idempotency_key, label, rebalance)
+    SELECT entry.kind, entry.from_account, entry.to_account, entry.amount_msat, encode(part.payment_id, 'hex'), false,
+        details.idempotency_key, details.label,
+        -- The money of a rebalance arrives before its outbound parts have rows, so only those can be judged by their route.
+        CASE part.direction WHEN 'inbound' THEN details.is_paid_by_us
+            ELSE COALESCE(part.hops -> -1 ->> 'node' = (SELECT encode(n.node_id, 'hex') FROM holdfast.node n), false) END
+    FROM new_parts part, holdfast.payment_details(part.payment_id, part.direction) AS details,
         -- An outbound part names its channel by a short id. The leader records whose each one is.
         concat('channel:', COALESCE(
             (SELECT encode(k.value, 'hex') FROM holdfast.kv k WHERE part.direction = 'outbound'

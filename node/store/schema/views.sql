@@ -285,7 +285,7 @@ COMMENT ON COLUMN holdfast_public.payment_attempts.updated_at IS 'When its last 
 CREATE OR REPLACE VIEW holdfast_public.ledger AS
 SELECT l.sequence, l.at, l.kind, l.from_account, l.to_account, l.amount_msat,
        l.amount_msat * ((l.from_account = 'outside')::integer - (l.to_account = 'outside')::integer) AS change_msat,
-       l.reference, l.block_height, l.reversal
+       l.reference, l.block_height, l.reversal, l.idempotency_key, l.label, l.rebalance, l.txid
 FROM holdfast.ledger l;
 COMMENT ON VIEW holdfast_public.ledger IS 'Every movement of money, from one account to another. Entries never change.';
 COMMENT ON COLUMN holdfast_public.ledger.sequence IS 'Grows with each entry, with gaps. Use it for paging.';
@@ -298,6 +298,26 @@ COMMENT ON COLUMN holdfast_public.ledger.change_msat IS 'What the node gained, o
 COMMENT ON COLUMN holdfast_public.ledger.reference IS 'The payment, forward, transaction, output or channel; `kind` says which.';
 COMMENT ON COLUMN holdfast_public.ledger.block_height IS 'The block of the transaction, if the entry is for one of the wallet''s.';
 COMMENT ON COLUMN holdfast_public.ledger.reversal IS 'Whether it takes back an earlier entry of the same kind and reference.';
+COMMENT ON COLUMN holdfast_public.ledger.idempotency_key IS 'The key of the payment, invoice or withdrawal, as in `payment_attempts`.';
+COMMENT ON COLUMN holdfast_public.ledger.label IS 'The operator''s note at the time of the entry.';
+COMMENT ON COLUMN holdfast_public.ledger.rebalance IS 'True if the node has paid itself through the network; otherwise false or null.';
+COMMENT ON COLUMN holdfast_public.ledger.txid IS 'The wallet''s transaction, or the one that has closed the channel.';
+
+CREATE OR REPLACE VIEW holdfast_public.rebalances AS
+SELECT l.reference AS payment_id, max(l.at) AS at, max(l.idempotency_key) FILTER (WHERE l.kind = 'sent') AS idempotency_key,
+       array_agg(DISTINCT substr(l.from_account, 9)) FILTER (WHERE l.kind = 'sent') AS from_channel_ids,
+       array_agg(DISTINCT substr(l.to_account, 9)) FILTER (WHERE l.kind = 'received') AS to_channel_ids,
+       holdfast.capped(sum(l.amount_msat) FILTER (WHERE l.kind = 'sent')) AS amount_msat,
+       holdfast.capped(sum(l.amount_msat) FILTER (WHERE l.kind = 'routing-fee')) AS fee_msat
+FROM holdfast.ledger l WHERE l.rebalance GROUP BY l.reference HAVING bool_or(l.kind = 'sent');
+COMMENT ON VIEW holdfast_public.rebalances IS 'Payments from one of the node''s channels to another, with one row for each.';
+COMMENT ON COLUMN holdfast_public.rebalances.payment_id IS 'As in `payments`.';
+COMMENT ON COLUMN holdfast_public.rebalances.at IS 'When its last entry was committed.';
+COMMENT ON COLUMN holdfast_public.rebalances.idempotency_key IS 'The key under which it was ordered.';
+COMMENT ON COLUMN holdfast_public.rebalances.from_channel_ids IS 'The channels that the money has left, in hex.';
+COMMENT ON COLUMN holdfast_public.rebalances.to_channel_ids IS 'The channels through which it has returned, in hex.';
+COMMENT ON COLUMN holdfast_public.rebalances.amount_msat IS 'The amount that has moved, in millisatoshi.';
+COMMENT ON COLUMN holdfast_public.rebalances.fee_msat IS 'Its cost, in millisatoshi.';
 
 CREATE OR REPLACE VIEW holdfast_public.paid_twice AS
 SELECT encode(t.payment_hash, 'hex') AS payment_hash, t.amount_msat, t.received_msat FROM holdfast.paid_twice t;

@@ -51,9 +51,13 @@ pub struct Export {
     /// Only entries before then
     #[arg(long, value_name = "WHEN")]
     until: Option<When>,
-    /// Add a last column with your label of the payment, output, address or transaction
+    /// Add a column with today's label of the payment, output, address or transaction. Without one, a rebalance says so,
+    /// and other money that has left shows its idempotency key
     #[arg(long)]
     labels: bool,
+    /// Add the columns label, idempotency_key, rebalance and txid, as they were booked
+    #[arg(long)]
+    details: bool,
     /// End with the rows opening-balance and closing-balance, which have the node's money in a column balance_msat
     #[arg(long)]
     balances: bool,
@@ -134,8 +138,12 @@ async fn export(cluster: &Cluster, options: &Export, out: impl Write) -> Result<
         let call = async |mut c: Client| c.list_ledger_entries(request.clone()).await;
         cluster.on_leader(Call::Quick(None), call).await
     };
-    let added = [options.balances.then_some("balance_msat"), options.labels.then_some("label")];
-    let columns: Vec<_> = COLUMNS.into_iter().chain(added.into_iter().flatten()).collect();
+    let mut columns = COLUMNS.to_vec();
+    columns.extend(options.balances.then_some("balance_msat"));
+    columns.extend((options.labels || options.details).then_some("label"));
+    if options.details {
+        columns.extend(["idempotency_key", "rebalance", "txid"]);
+    }
     let row = |fields: &Value| columns.iter().map(|column| cell(&fields[column])).collect::<Vec<_>>();
     let mut file = csv::Writer::from_writer(out);
     file.write_record(&columns).map_err(failed)?;
@@ -158,7 +166,9 @@ async fn export(cluster: &Cluster, options: &Export, out: impl Write) -> Result<
                 continue;
             }
             let mut fields = shown::json(entry);
-            fields["label"] = labels.as_ref().and_then(|all| all.of(entry).cloned()).into();
+            if let Some(labels) = &labels {
+                fields["label"] = labels.of(entry).into();
+            }
             file.write_record(row(&fields)).map_err(failed)?;
         }
         let is_past = list.entries.iter().all(|entry| time(entry) < period.start.saturating_sub(DISORDER_MS));

@@ -20,7 +20,7 @@ use holdfast_lightning::{
 };
 use holdfast_model::{Effect, PeerRow, Reader};
 use holdfast_net::{Outbound, fetch::Source};
-use holdfast_onchain::{Onchain, OnchainParts, withdrawals::fate::is_replaced};
+use holdfast_onchain::{Onchain, OnchainParts, annotations::annotator, withdrawals::fate::is_replaced};
 use holdfast_payments::{
     Payments,
     assemble::PaymentParts,
@@ -216,6 +216,7 @@ fn ledger(common: &Common, journal: WarmJournal) -> Arc<Ledger> {
         wallet: wallet.clone(),
         spends: memory.spends.clone(),
         unfunded: common.unfunded.clone(),
+        annotate: annotator(kv.clone(), wallet.clone(), common.core.shared.network),
     };
     Arc::new(block_in_place(|| Ledger::load(parts, journal)))
 }

@@ -19,6 +19,7 @@ use super::{
     Channels,
     open::{misuse, sat_per_kw},
 };
+use crate::ledger::note_cold_close;
 
 /// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
 /// cannot change its destination.
@@ -97,6 +98,10 @@ impl Channels {
             Some(address) => Some(self.destination(address)?),
             None => None,
         };
+        let pays_cold = match &wanted.address {
+            Some(address) => is_cold || block_in_place(|| self.cold.has(&address.script_pubkey()))?,
+            None => false,
+        };
         let destination = wanted.address.as_ref().map(|address| KvWrite::Put {
             key: KvKey { primary: DESTINATIONS.to_owned(), secondary: String::new(), key: hex::encode(id.0) },
             value: address.script_pubkey().into_bytes(),
@@ -116,6 +121,9 @@ impl Channels {
             }
             if let Some(destination) = &destination {
                 self.calls.queue().kv(destination.clone());
+            }
+            if pays_cold {
+                note_cold_close(&self.prices.kv, id);
             }
             cold.iter().for_each(|(_, index)| index.used());
             Ok::<_, Error>(true)

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid};
-use holdfast_model::{Account, EntryKind, LedgerEntry};
+use holdfast_model::{Account, COLD_STORAGE, EntryDetails, EntryKind, LedgerEntry};
 use lightning::{
     chain::channelmonitor::Balance,
     ln::{channel_state::ChannelDetails, types::ChannelId},
@@ -172,13 +172,19 @@ impl ChannelBook {
     }
 
     /// The entries that take `excess_msat` from the account of a closed channel. If a late payment or a deep
-    /// reorganisation changes the outcome, another call corrects the earlier entries.
-    pub fn settle(&mut self, id: ChannelId, excess_msat: i64) -> Vec<LedgerEntry> {
+    /// reorganisation changes the outcome, another call corrects the earlier entries. `asked_for_cold` says whether the
+    /// closing transaction was meant to pay to cold storage.
+    pub fn settle(&mut self, id: ChannelId, excess_msat: i64, asked_for_cold: bool) -> Vec<LedgerEntry> {
         let costs = self.costs(self.settled_msat.iter().sum::<i64>() + excess_msat);
         let before = std::mem::replace(&mut self.settled_msat, costs);
+        let txid = self.closing;
+        // A force-close may have come instead.
+        let is_cold = asked_for_cold && self.withdrawn.keys().any(|output| Some(output.txid) == txid);
         let entry = |((kind, now), before): ((EntryKind, i64), i64)| {
             let entry = gain(kind, &Account::Channel(id.0), before - now, id)?;
-            Some(LedgerEntry { reversal: kind == EntryKind::Push || now.abs() < before.abs(), ..entry })
+            let label = (is_cold && kind == EntryKind::Withdrawal).then(|| COLD_STORAGE.to_owned());
+            let details = EntryDetails { label, txid, ..EntryDetails::default() };
+            Some(LedgerEntry { reversal: kind == EntryKind::Push || now.abs() < before.abs(), details, ..entry })
         };
         COSTS.into_iter().zip(costs).zip(before).filter_map(entry).collect()
     }
@@ -261,7 +267,7 @@ mod tests {
 
     fn settled(book: &mut ChannelBook, excess_msat: i64) -> String {
         let (id, account) = (ChannelId([1; 32]), Account::Channel([1; 32]));
-        let entries = book.settle(id, excess_msat);
+        let entries = book.settle(id, excess_msat, false);
         assert_eq!(entries.iter().map(|entry| entry.change_msat(&account)).sum::<i64>(), -excess_msat);
         let line = |entry: &LedgerEntry| {
             let reversal = if entry.reversal { " back" } else { "" };
@@ -276,6 +282,20 @@ mod tests {
         assert_eq!(settled(&mut closed(false, 300_000), 300_250), "lost -300250");
         // The peer's dust is in the transaction's fee, and costs us nothing.
         assert_eq!(settled(&mut closed(true, 0), 1_660_000), "chain-fee -1660000");
+    }
+
+    #[test]
+    fn each_entry_of_a_close_names_its_transaction_and_only_its_own_payout_is_cold() {
+        for (is_from_close, label) in [(true, Some(COLD_STORAGE)), (false, None)] {
+            let mut book = closed(true, 0);
+            let (output, sat) = book.outputs().last().unwrap();
+            book.note_withdrawn(if is_from_close { output } else { OutPoint::null() }, Some(sat));
+            let entries = book.settle(ChannelId([1; 32]), 60_000_000, true);
+            let found =
+                Vec::from_iter(entries.iter().map(|it| (it.kind, it.details.txid, it.details.label.as_deref())));
+            let txid = Some(output.txid);
+            assert_eq!(found, [(EntryKind::Withdrawal, txid, label), (EntryKind::ChainFee, txid, None)]);
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use super::{
-    Ledger, LedgerParts, gain,
+    COLD_CLOSES, Ledger, LedgerParts, gain,
     holdings::{Holding, shares},
 };
 use crate::channels::recovery::record;
@@ -278,7 +278,8 @@ impl Ledger {
                 }
             }
             (_, Some((id, true))) => self.change(&mut books, id, |book| {
-                self.book(book.settle(id, excess_msat));
+                let asked_for_cold = self.parts.kv.get(COLD_CLOSES, &hex::encode(id.0)).is_some();
+                self.book(book.settle(id, excess_msat, asked_for_cold));
                 if let Some(missing_msat) = book.check_close(self.parts.manager.current_best_block().height) {
                     tracing::error!(%account, missing_msat, "a close has paid out another amount than the ledger expects");
                 }

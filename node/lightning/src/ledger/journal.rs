@@ -6,9 +6,9 @@ use std::{
     sync::Arc,
 };
 
-use bitcoin::{BlockHash, Txid};
+use bitcoin::{BlockHash, Transaction, Txid};
 use holdfast_commit::kv::BufferedKv;
-use holdfast_model::{Account, EntryKind, KvKey, LedgerEntry};
+use holdfast_model::{Account, EntryDetails, EntryKind, KvKey, LedgerEntry};
 use holdfast_wallet::{History, HistoryVersion, Mined, Wallet};
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
@@ -24,6 +24,16 @@ pub const TRANSACTIONS: &str = "ledger-transactions";
 const OPENING: (&str, &str) = ("ledger", "opening");
 /// How many transactions one commit books. Payments wait for that commit.
 const AT_ONCE: usize = 2000;
+
+/// Finds the annotations for these confirmed transactions, by the reference of an entry: an output, or a txid.
+pub type Annotate = dyn Fn(&[&Transaction]) -> HashMap<String, Annotation> + Send + Sync;
+
+/// What the operator has said about an output or a transaction.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Annotation {
+    pub idempotency_key: Option<String>,
+    pub label: Option<String>,
+}
 
 pub struct Journal {
     kv: Arc<BufferedKv>,
@@ -67,6 +77,9 @@ struct Booked {
     change_sat: i64,
     /// Kind, from, to, amount and reference.
     entries: Vec<(i32, String, String, u64, String)>,
+    /// By the references of the entries.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    annotations: BTreeMap<String, Annotation>,
 }
 
 /// What the journal has booked for a settled transaction. It is stored in that transaction's row.
@@ -107,7 +120,12 @@ impl Journal {
     }
 
     /// Returns the entries that the wallet's history lacks, and records them as booked.
-    pub fn follow(&mut self, wallet: &Wallet, channels: impl FnOnce() -> ChannelOutputs) -> Vec<LedgerEntry> {
+    pub fn follow(
+        &mut self,
+        wallet: &Wallet,
+        channels: impl FnOnce() -> ChannelOutputs,
+        annotate: &Annotate,
+    ) -> Vec<LedgerEntry> {
         let mut all = Vec::new();
         // Payments wait meanwhile, so a usual block must not cost a walk through the whole history.
         let added = self.seen.and_then(|(version, _)| wallet.history_since(version));
@@ -118,11 +136,13 @@ impl Journal {
 
         let missing: Vec<&Mined> = new.iter().filter(|mined| !self.has(&mined.txid)).collect();
         let channels = LazyCell::new(channels);
-        for mined in missing.iter().take(AT_ONCE) {
-            let Some(movement) = wallet.movement(mined.txid) else { continue };
-            let booked = Booked::new(mined, entries(&movement, &channels));
+        let movements: Vec<_> =
+            missing.iter().take(AT_ONCE).filter_map(|mined| Some((*mined, wallet.movement(mined.txid)?))).collect();
+        let annotations = annotate(&Vec::from_iter(movements.iter().map(|(_, movement)| &*movement.tx)));
+        for (mined, movement) in movements {
+            let booked = Booked::new(mined, entries(&movement, &channels), &annotations);
             write(&self.kv, TRANSACTIONS, &mined.txid.to_string(), &booked);
-            all.extend(booked.entries());
+            all.extend(booked.entries(mined.txid));
             self.booked.insert(mined.txid, booked);
         }
         self.seen = (missing.len() <= AT_ONCE).then_some((version, coins_sat));
@@ -177,24 +197,28 @@ impl Journal {
         let is_gone = |txid: &Txid, booked: &mut Booked| now.get(txid) != Some(&(booked.block, booked.change_sat));
         for (txid, booked) in self.booked.extract_if(.., is_gone) {
             self.kv.delete(TRANSACTIONS, &txid.to_string());
-            all.extend(booked.entries().map(LedgerEntry::reversed));
+            all.extend(booked.entries(txid).map(LedgerEntry::reversed));
         }
         History { transactions: new, ..history }
     }
 }
 
 impl Booked {
-    fn new(mined: &Mined, entries: Vec<LedgerEntry>) -> Self {
+    fn new(mined: &Mined, entries: Vec<LedgerEntry>, all: &HashMap<String, Annotation>) -> Self {
+        let annotated = |e: &LedgerEntry| Some((e.reference.clone(), all.get(&e.reference)?.clone()));
+        let annotations = entries.iter().filter_map(annotated).collect();
         let plain = |e: LedgerEntry| (e.kind.into(), e.from.to_string(), e.to.to_string(), e.amount_msat, e.reference);
         let Mined { block, height, change_sat, .. } = *mined;
-        Self { block, height, change_sat, entries: entries.into_iter().map(plain).collect() }
+        Self { block, height, change_sat, entries: entries.into_iter().map(plain).collect(), annotations }
     }
 
-    fn entries(&self) -> impl Iterator<Item = LedgerEntry> {
-        self.entries.iter().map(|(kind, from, to, amount_msat, reference)| {
+    fn entries(&self, txid: Txid) -> impl Iterator<Item = LedgerEntry> {
+        self.entries.iter().map(move |(kind, from, to, amount_msat, reference)| {
             let (kind, from, to) = (EntryKind::try_from(*kind).unwrap_or_default(), from.as_str(), to.as_str());
             let entry = LedgerEntry::new(kind, &from.into(), &to.into(), *amount_msat, reference);
-            LedgerEntry { block_height: Some(self.height), ..entry }
+            let Annotation { idempotency_key, label } = self.annotations.get(reference).cloned().unwrap_or_default();
+            let details = EntryDetails { idempotency_key, label, is_rebalance: false, txid: Some(txid) };
+            LedgerEntry { block_height: Some(self.height), details, ..entry }
         })
     }
 }
@@ -210,7 +234,13 @@ mod tests {
         let [kept, reversed, other] = [1, 2, 3].map(|byte| Txid::from_byte_array([byte; 32]));
         let key =
             |primary: &str, txid: Txid| KvKey { primary: primary.into(), secondary: "".into(), key: txid.to_string() };
-        let booked = Booked { block: BlockHash::all_zeros(), height: 7, change_sat: 1, entries: vec![] };
+        let booked = Booked {
+            block: BlockHash::all_zeros(),
+            height: 7,
+            change_sat: 1,
+            entries: vec![],
+            annotations: BTreeMap::new(),
+        };
         let (mut warm, record) = (WarmJournal::default(), serde_json::to_vec(&booked).unwrap());
         for key in [key(TRANSACTIONS, kept), key(TRANSACTIONS, reversed), key("labels", other)] {
             warm.follow(&key, Some(&record));

@@ -45,7 +45,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use self::{channel::ChannelBook, check::Checks, journal::Journal, transactions::ChannelOutputs};
 pub use self::{
     holdings::shares,
-    journal::{TRANSACTIONS, WarmJournal},
+    journal::{Annotate, Annotation, TRANSACTIONS, WarmJournal},
 };
 use crate::{
     channels::{
@@ -59,6 +59,8 @@ use crate::{
 const CHANNELS: &str = "ledger-channels";
 /// The namespace of channel ids, by short id. The database reads it when it books a payment of ours.
 const SHORT_IDS: &str = "ledger-short-ids";
+/// The namespace of the channels that were asked to close into cold storage, by channel id.
+const COLD_CLOSES: &str = "ledger-cold-closes";
 
 pub struct Ledger {
     parts: LedgerParts,
@@ -77,6 +79,7 @@ pub struct LedgerParts {
     pub wallet: Arc<Wallet>,
     pub spends: Arc<ChannelSpends>,
     pub unfunded: Arc<Unfunded>,
+    pub annotate: Box<Annotate>,
 }
 
 struct Books {
@@ -116,7 +119,7 @@ impl Ledger {
         let swept = self.parts.sweeper.tracked_spendable_outputs();
         self.note_spends(&mut books, &swept);
         let Books { journal, channels } = &mut *books;
-        self.book(journal.follow(&self.parts.wallet, || self.channel_outputs(channels, &swept)));
+        self.book(journal.follow(&self.parts.wallet, || self.channel_outputs(channels, &swept), &*self.parts.annotate));
     }
 
     /// Opens the account of a new channel.
@@ -224,6 +227,7 @@ impl Ledger {
         let kv = &self.parts.kv;
         books.channels.remove(&id);
         kv.delete(CHANNELS, &hex::encode(id.0));
+        kv.delete(COLD_CLOSES, &hex::encode(id.0));
         for name in kv.names(SHORT_IDS) {
             if kv.get(SHORT_IDS, &name).is_some_and(|known| known == id.0) {
                 kv.delete(SHORT_IDS, &name);
@@ -252,6 +256,11 @@ pub fn before_catching_up(kv: &BufferedKv, monitor: &ChannelMonitor<RemoteChanne
     }
 }
 
+/// Records that a cooperative close pays to the cold descriptor, so that its withdrawal gets that label.
+pub(crate) fn note_cold_close(kv: &BufferedKv, id: ChannelId) {
+    kv.put(COLD_CLOSES, &hex::encode(id.0), Vec::new());
+}
+
 /// Converts an entry's row into the API's message.
 pub fn entry_message(LedgerRow { sequence, at_ms, entry }: LedgerRow) -> v1::LedgerEntry {
     v1::LedgerEntry {
@@ -265,6 +274,10 @@ pub fn entry_message(LedgerRow { sequence, at_ms, entry }: LedgerRow) -> v1::Led
         block_height: entry.block_height.map(count),
         reversal: entry.reversal,
         reference: entry.reference,
+        idempotency_key: entry.details.idempotency_key.unwrap_or_default(),
+        label: entry.details.label.unwrap_or_default(),
+        rebalance: entry.details.is_rebalance,
+        txid: entry.details.txid.map(|txid| txid.to_string()).unwrap_or_default(),
     }
 }
 

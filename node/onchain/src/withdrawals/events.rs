@@ -71,6 +71,12 @@ impl From<Report> for v1::Withdrawal {
     }
 }
 
+/// Returns the key and the first transaction of each withdrawal that is recent enough to get events.
+pub(crate) fn followed(kv: &BufferedKv) -> Vec<(String, Txid)> {
+    let read = |name: String| stored::read_or_skip(kv, NAMESPACE, &name, stored::json::<Report>);
+    kv.names(NAMESPACE).into_iter().filter_map(read).map(|it| (it.withdrawal.key, it.withdrawal.first_txid)).collect()
+}
+
 impl Onchain {
     /// Stores the first event of a withdrawal, whose transaction the wallet must have.
     pub(crate) fn report_broadcast(&self, key: &str, txid: Txid) {

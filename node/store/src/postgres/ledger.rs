@@ -3,13 +3,16 @@
 //! Whoever adds an entry holds the lock of a batch, so entries are committed in the order of their sequence numbers. A
 //! reader that sees an entry therefore sees all entries before it. Their times can be out of order.
 
-use holdfast_model::{Account, EntryKind, LedgerBalances, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail, ReadError};
+use holdfast_model::{
+    Account, EntryDetails, EntryKind, LedgerBalances, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail, ReadError,
+};
 use holdfast_postgres::Failure;
 use holdfast_proto::node::{Word, signed};
 use tokio_postgres::Row;
 
 use super::from_bigint;
 use super::read::{PgReader, period};
+use super::text::given;
 
 impl PgReader {
     /// Up to `limit` entries that precede the one with sequence `before`, newest first.
@@ -70,7 +73,7 @@ impl PgReader {
 }
 
 const ENTRIES: &str = "SELECT sequence, (extract(epoch FROM at) * 1000)::bigint, kind, from_account, to_account,
-        amount_msat, reference, block_height, reversal
+        amount_msat, reference, block_height, reversal, idempotency_key, label, rebalance, txid
     FROM holdfast.ledger";
 
 /// Entries that were booked after a restore can have lower numbers than the lost one, but they have later times.
@@ -125,6 +128,12 @@ fn entry(row: &Row) -> Result<LedgerRow, Failure> {
         reference: row.try_get(6)?,
         block_height: row.try_get::<_, Option<i64>>(7)?.and_then(|height| height.try_into().ok()),
         reversal: row.try_get(8)?,
+        details: EntryDetails {
+            idempotency_key: row.try_get(9)?,
+            label: given(row, 10)?,
+            is_rebalance: row.try_get::<_, Option<bool>>(11)?.unwrap_or(false),
+            txid: row.try_get::<_, Option<&str>>(12)?.and_then(|txid| txid.parse().ok()),
+        },
     };
     Ok(LedgerRow { sequence: from_bigint(row.try_get(0)?), at_ms: from_bigint(row.try_get(1)?), entry })
 }

@@ -191,6 +191,10 @@ fn effect(effect: &Effect) -> Value {
             "reference": text(&entry.reference),
             "block_height": entry.block_height,
             "reversal": entry.reversal,
+            "idempotency_key": entry.details.idempotency_key,
+            "label": entry.details.label.as_deref().map(text),
+            "rebalance": entry.details.is_rebalance,
+            "txid": entry.details.txid.map(|txid| txid.to_string()),
         }),
     }
 }

@@ -1,8 +1,8 @@
 //! The entries that the database books by itself, and the leader's.
 
 use holdfast_model::{
-    Account, Batch, Direction, Effect, EntryKind, KvKey, KvWrite, LedgerEntry, PaymentChange, PaymentPart,
-    PaymentStatus, Store,
+    Account, Batch, Direction, Effect, EntryDetails, EntryKind, KvKey, KvWrite, LedgerEntry, PartHop, PaymentChange,
+    PaymentPart, PaymentStatus, Store,
 };
 use holdfast_store::postgres::PgReader;
 
@@ -53,7 +53,13 @@ async fn each_movement_is_booked_once_and_never_changes() {
         store.commit(&payments).await.unwrap();
     }
     let deposit = LedgerEntry::new(EntryKind::Deposit, &Account::Outside, &Account::Wallet, 9000, "ab:1");
-    let deposit = LedgerEntry { block_height: Some(7), ..deposit };
+    let details = EntryDetails {
+        idempotency_key: Some("order-17".into()),
+        label: Some("rent\x7f".into()),
+        is_rebalance: false,
+        txid: "ab".repeat(32).parse().ok(),
+    };
+    let deposit = LedgerEntry { block_height: Some(7), details, ..deposit };
     let own = [deposit.clone(), deposit.reversed()];
     store.commit(&Batch { effects: own.clone().map(Effect::Ledger).into(), ..Batch::default() }).await.unwrap();
 
@@ -87,6 +93,52 @@ async fn each_movement_is_booked_once_and_never_changes() {
     let huge = |id| Effect::PaymentPart(part([id; 32], [id; 32], Direction::Inbound, "x", i64::MAX as u64));
     store.commit(&Batch { effects: vec![huge(8), huge(9)], ..Batch::default() }).await.unwrap();
     reader.ledger_balances().await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn entries_have_the_successful_key_and_only_a_route_to_ourselves_is_a_rebalance() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (reader, admin) = (PgReader::of_primary(server.config()), server.admin().await);
+    let ours: Vec<u8> = admin.query_one("SELECT node_id FROM holdfast.node", &[]).await.unwrap().get(0);
+    let ours: [u8; 33] = ours.try_into().unwrap();
+    // The first payment pays our own invoice, and the second one that of a service which wraps ours.
+    for (id, paid_invoice, payee) in [(1, "LNBC1OURS", ours), (2, "lnbc1wrapper", [0xee; 33])] {
+        let row = |direction, status, invoice: &str| {
+            let (invoice, label) = (Some(invoice.into()), Some(format!("{direction:?}")));
+            Effect::Payment(PaymentChange { amount_msat: Some(300), invoice, label, ..payment(id, direction, status) })
+        };
+        let key = |name: &str, is_attempt| Effect::PaymentKey {
+            key: format!("{name}-{id}"),
+            request: [0; 32],
+            payment_id: [id; 32],
+            is_attempt,
+        };
+        let attempt = |status| row(Direction::Outbound, status, paid_invoice);
+        let hops = vec![PartHop { node_id: payee, channel: "1x2x3".into(), fee_msat: 0, failure_code: None }];
+        let sent = PaymentPart { hops, fee_msat: 7, ..part([id; 32], [id; 32], Direction::Outbound, "aa", 300) };
+        for effects in [
+            vec![row(Direction::Inbound, PaymentStatus::Pending, "lnbc1ours"), key("invoice", false)],
+            vec![attempt(PaymentStatus::Pending), key("unlucky", true), attempt(PaymentStatus::Failed)],
+            vec![attempt(PaymentStatus::Pending), key("retry", true)],
+            vec![Effect::PaymentPart(part([id + 10; 32], [id; 32], Direction::Inbound, "bb", 300))],
+            vec![attempt(PaymentStatus::Succeeded), Effect::PaymentPart(sent)],
+        ] {
+            store.commit(&Batch { effects, ..Batch::default() }).await.unwrap();
+        }
+        let rows = reader.ledger(3, None).await.unwrap();
+        let details = |key: &str, label: &str| EntryDetails {
+            idempotency_key: Some(format!("{key}-{id}")),
+            label: Some(label.into()),
+            is_rebalance: payee == ours,
+            txid: None,
+        };
+        let expected = [details("retry", "Outbound"), details("retry", "Outbound"), details("invoice", "Inbound")];
+        assert_eq!(Vec::from_iter(rows.into_iter().map(|row| row.entry.details)), expected);
+    }
+    let listed = "SELECT concat_ws(' ', idempotency_key, from_channel_ids, to_channel_ids, amount_msat, fee_msat)
+        FROM holdfast_public.rebalances";
+    assert_eq!(admin.query_one(listed, &[]).await.unwrap().get::<_, &str>(0), "retry-1 {aa} {bb} 300 7");
 }
 
 #[tokio::test(flavor = "multi_thread")]

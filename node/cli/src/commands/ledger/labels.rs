@@ -54,14 +54,56 @@ impl Labels {
         Ok(Self { payments: payments.await?.into_iter().collect(), wallet })
     }
 
+    /// Returns today's label, or else what the entry itself says about its purpose.
+    pub fn of<'a>(&'a self, entry: &'a v1::LedgerEntry) -> Option<&'a str> {
+        let booked = if !entry.label.is_empty() {
+            entry.label.as_str()
+        } else if entry.rebalance {
+            "rebalance"
+        } else if entry.change_msat < 0 {
+            entry.idempotency_key.as_str()
+        } else {
+            ""
+        };
+        self.current(entry).map(String::as_str).or((!booked.is_empty()).then_some(booked))
+    }
+
     /// An output has its own label, or else that of its address, or else that of its transaction.
-    pub fn of(&self, entry: &v1::LedgerEntry) -> Option<&String> {
+    fn current(&self, entry: &v1::LedgerEntry) -> Option<&String> {
         let (reference, kind) = (&entry.reference, entry.kind());
         match kind {
             Kind::Received | Kind::Sent | Kind::RoutingFee => {
                 self.payments.get(&(reference.clone(), kind == Kind::Received))
             }
             _ => self.wallet.get(reference).or_else(|| self.wallet.get(reference.split_once(':')?.0)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_without_a_label_of_today_explains_itself() {
+        let labels = Labels { payments: [(("new".into(), false), "renamed".into())].into(), wallet: HashMap::new() };
+        for (reference, label, rebalance, change_msat, expected) in [
+            ("new", "rent", true, -1, Some("renamed")),
+            ("old", "rent", true, -1, Some("rent")),
+            ("old", "", true, -1, Some("rebalance")),
+            ("old", "", false, -1, Some("payout-17")),
+            ("old", "", false, 1, None),
+        ] {
+            let entry = v1::LedgerEntry {
+                kind: Kind::Sent.into(),
+                reference: reference.into(),
+                idempotency_key: "payout-17".into(),
+                label: label.into(),
+                rebalance,
+                change_msat,
+                ..Default::default()
+            };
+            assert_eq!(labels.of(&entry), expected);
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use bitcoin::{BlockHash, OutPoint, Txid, hashes::Hash};
 use holdfast_model::{
-    Account, Deposit, DepositStanding, Direction, Effect, EntryKind, KvKey, KvWrite, LedgerEntry, PartHop,
-    PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, SettledTransaction, TransactionPlace,
+    Account, Deposit, DepositStanding, Direction, Effect, EntryDetails, EntryKind, KvKey, KvWrite, LedgerEntry,
+    PartHop, PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, SettledTransaction, TransactionPlace,
 };
 use serde_json::json;
 
@@ -204,6 +204,7 @@ impl Values {
             reference: self.outpoint(u32::MAX).to_string(),
             block_height: self.maybe(Self::height),
             reversal: self.0.bool(),
+            details: EntryDetails { label: self.maybe(|it| it.field(255)), ..EntryDetails::default() },
         }
     }
 

@@ -105,11 +105,13 @@ BEGIN
     FOR name IN SELECT tablename FROM pg_tables
         WHERE schemaname = 'former' AND tablename NOT IN ('schema_version', 'events_pruned') AND batch % 100 = 0
     LOOP
-        -- Only `awaited_receipts.since` is from the clock. Its order shows in the settle sequences.
+        -- Only `awaited_receipts.since` is from the clock. Its order shows in the settle sequences. The ledger has gained
+        -- columns since.
         EXECUTE format($query$
-            WITH old AS (SELECT to_jsonb(t) - 'since' AS row FROM former.%1$I t), new AS (SELECT to_jsonb(t) - 'since' AS row FROM holdfast.%1$I t)
+            WITH old AS (SELECT to_jsonb(t) - 'since' AS row FROM former.%1$I t),
+                new AS (SELECT to_jsonb(t) - 'since' - %2$L::text[] AS row FROM holdfast.%1$I t)
             SELECT concat_ws(' instead of ', (TABLE new EXCEPT ALL TABLE old ORDER BY 1 LIMIT 1), (TABLE old EXCEPT ALL TABLE new ORDER BY 1 LIMIT 1))
-            $query$, name) INTO difference;
+            $query$, name, CASE name WHEN 'ledger' THEN '{idempotency_key,label,rebalance,txid}' ELSE '{}' END) INTO difference;
         IF difference <> '' THEN
             RAISE EXCEPTION 'after batch %, the table % has %', batch, name, difference;
         END IF;
