@@ -5,6 +5,8 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use bitcoin::Txid;
 pub use holdfast_proto::node::v1::LedgerEntryKind as EntryKind;
 
+use crate::batch::Direction;
+
 /// The label of money that the node has sent to the signers' cold descriptor.
 pub const COLD_STORAGE: &str = "cold storage";
 
@@ -71,8 +73,15 @@ pub enum Account {
     Wallet,
     /// Our share of a channel, until the wallet has it.
     Channel([u8; 32]),
-    /// The short id of a channel that only an earlier release has seen.
+    /// The short id of a channel that only an earlier release has seen, or [the unknown channel](Self::unknown_channel).
     Other(String),
+}
+
+impl Account {
+    /// Holds what channels have moved in commits that the database has lost, until payments explain it.
+    pub fn unknown_channel() -> Self {
+        Self::Other("channel:unknown".into())
+    }
 }
 
 impl From<&str> for Account {
@@ -159,4 +168,14 @@ pub struct LedgerBalances {
     pub msat: BTreeMap<Account, i64>,
     /// How many invoices were paid more than once.
     pub paid_twice: u64,
+}
+
+/// The share of a successful payment that has no parts, and so no entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct UnbookedPayment {
+    pub payment_id: [u8; 32],
+    pub direction: Direction,
+    pub amount_msat: u64,
+    pub fee_msat: u64,
+    pub details: EntryDetails,
 }

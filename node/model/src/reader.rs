@@ -9,7 +9,7 @@ use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 use crate::{
     batch::{Direction, MonitorKey},
     lazy::Page,
-    ledger::LedgerBalances,
+    ledger::{LedgerBalances, UnbookedPayment},
     rows::{
         ChannelRow, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, OfferRow, Opening, PartRow, PaymentFilter,
         PaymentRow,
@@ -94,6 +94,13 @@ pub trait Reader: Send + Sync {
 
     /// The sums of the ledger's accounts.
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError>;
+
+    /// What the ledger lacks of those of these payments that have succeeded.
+    async fn unbooked_payments(
+        &self,
+        direction: Direction,
+        ids: &[[u8; 32]],
+    ) -> Result<Vec<UnbookedPayment>, ReadError>;
 
     /// Those of these transactions that are settled, in any order.
     async fn settled(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError>;

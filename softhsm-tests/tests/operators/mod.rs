@@ -1,5 +1,6 @@
 //! The interfaces for operators and their programs: errors, events, metrics, the status page and the API's clients.
 
+mod accountant;
 mod bursts;
 mod demo;
 mod doctor;

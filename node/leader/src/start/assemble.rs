@@ -216,6 +216,7 @@ fn ledger(common: &Common, journal: WarmJournal) -> Arc<Ledger> {
         wallet: wallet.clone(),
         spends: memory.spends.clone(),
         unfunded: common.unfunded.clone(),
+        restore: common.core.restore.clone(),
         annotate: annotator(kv.clone(), wallet.clone(), common.core.shared.network),
     };
     Arc::new(block_in_place(|| Ledger::load(parts, journal)))

@@ -12,6 +12,7 @@ use holdfast_model::{
     Caches, ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey,
     MovedCommitments, NotCached, OfferRow, Opening, Page, PartRow, PaymentChange, PaymentFilter, PaymentRow,
     PaymentStatus, ReadError, Reader, Recalled, SettledTransaction, TransactionPlace, TransactionRange,
+    UnbookedPayment,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -247,6 +248,10 @@ impl Reader for Invoices {
     }
 
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
+        unserved()
+    }
+
+    async fn unbooked_payments(&self, _: Direction, _: &[[u8; 32]]) -> Result<Vec<UnbookedPayment>, ReadError> {
         unserved()
     }
 

@@ -18,9 +18,9 @@ use super::{coin, gain};
 
 const ANCHOR_SAT: u64 = 330;
 /// A balance below the usual dust limit has no output, and each balance is rounded down.
-const TRIMMED_MSAT: i64 = 547_000;
+pub(super) const TRIMMED_MSAT: i64 = 547_000;
 /// For how long the check reports a close that differs: a day.
-const REPORTED_BLOCKS: u32 = 144;
+pub(super) const REPORTED_BLOCKS: u32 = 144;
 
 /// What the ledger remembers about a channel.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +51,9 @@ pub struct ChannelBook {
     settled_msat: [i64; COSTS.len()],
     /// The part of it that the chain does not explain, and the height at which that was found.
     unexplained: (i64, u32),
+    /// If the channel has moved on in commits that the database has lost: what [`Self::settle`] has passed to the unknown
+    /// channel for that.
+    moved_on_msat: Option<i64>,
 }
 
 const COSTS: [EntryKind; 5] =
@@ -171,11 +174,24 @@ impl ChannelBook {
         spent.any(|outpoint| outpoint == self.funding || self.outputs.contains_key(&outpoint))
     }
 
+    /// Records that the database has lost some of the channel's payments. A close that is settled already stays as it is.
+    pub fn note_moved_on(&mut self) {
+        if self.settled_msat == [0; COSTS.len()] {
+            self.moved_on_msat.get_or_insert(0);
+        }
+    }
+
+    pub fn has_moved_on(&self) -> bool {
+        self.moved_on_msat.is_some()
+    }
+
     /// The entries that take `excess_msat` from the account of a closed channel. If a late payment or a deep
     /// reorganisation changes the outcome, another call corrects the earlier entries. `asked_for_cold` says whether the
     /// closing transaction was meant to pay to cold storage.
     pub fn settle(&mut self, id: ChannelId, excess_msat: i64, asked_for_cold: bool) -> Vec<LedgerEntry> {
-        let costs = self.costs(self.settled_msat.iter().sum::<i64>() + excess_msat);
+        let total_msat = self.settled_msat.iter().sum::<i64>() + self.moved_on_msat.unwrap_or(0) + excess_msat;
+        let costs = self.costs(total_msat);
+        let moved = self.pass_on(id, total_msat - costs.iter().sum::<i64>());
         let before = std::mem::replace(&mut self.settled_msat, costs);
         let txid = self.closing;
         // A force-close may have come instead.
@@ -186,7 +202,21 @@ impl ChannelBook {
             let details = EntryDetails { label, txid, ..EntryDetails::default() };
             Some(LedgerEntry { reversal: kind == EntryKind::Push || now.abs() < before.abs(), details, ..entry })
         };
-        COSTS.into_iter().zip(costs).zip(before).filter_map(entry).collect()
+        COSTS.into_iter().zip(costs).zip(before).filter_map(entry).chain(moved).collect()
+    }
+
+    /// The entry with which a channel that has moved on passes `now_msat` in all to the unknown channel.
+    fn pass_on(&mut self, id: ChannelId, now_msat: i64) -> Option<LedgerEntry> {
+        let before_msat = std::mem::replace(self.moved_on_msat.as_mut()?, now_msat);
+        let (account, unknown) = (Account::Channel(id.0), Account::unknown_channel());
+        let (from, to) = if now_msat > before_msat { (&account, &unknown) } else { (&unknown, &account) };
+        let entry = LedgerEntry::new(EntryKind::Recovery, from, to, now_msat.abs_diff(before_msat), id);
+        let details = EntryDetails { txid: self.closing, ..EntryDetails::default() };
+        (now_msat != before_msat).then_some(LedgerEntry {
+            reversal: now_msat.abs() < before_msat.abs(),
+            details,
+            ..entry
+        })
     }
 
     /// Compares what the close has cost with the fees on the chain and the dust. Returns a difference if it is new; it is
@@ -214,12 +244,16 @@ impl ChannelBook {
         if height < found + REPORTED_BLOCKS { msat.abs() } else { 0 }
     }
 
-    /// Divides all that the account has lost among [`COSTS`]. A fee never exceeds what the chain shows.
+    /// Divides all that the account has lost among [`COSTS`]. A fee never exceeds what the chain shows. For a channel
+    /// that has moved on, only the chain counts, because its account is out of date.
     fn costs(&self, total_msat: i64) -> [i64; COSTS.len()] {
         let msat = |sat: u64| sat.cast_signed() * 1000;
         // The push of a channel that was never funded has not happened.
         let push = if self.is_funded || self.closing.is_some() { 0 } else { self.push_msat };
         let withdrawal = msat(self.withdrawn.values().sum());
+        if self.has_moved_on() {
+            return [push, withdrawal, msat(self.fees.values().sum()), 0, 0];
+        }
         let rest = total_msat - push - withdrawal;
         let fee = ((rest - self.dust_msat.cast_signed()) / 1000 * 1000).clamp(0, msat(self.fees.values().sum()));
         [push, withdrawal, fee, (rest - fee).max(0), rest.min(0)]
@@ -296,6 +330,15 @@ mod tests {
             let txid = Some(output.txid);
             assert_eq!(found, [(EntryKind::Withdrawal, txid, label), (EntryKind::ChainFee, txid, None)]);
         }
+    }
+
+    #[test]
+    fn a_channel_that_has_moved_on_pays_its_fee_and_passes_the_rest_on() {
+        let mut book = closed(true, 300_000);
+        book.note_moved_on();
+        assert_eq!(settled(&mut book, -18_040_000), "chain-fee -1960000, recovery +20000000");
+        assert_eq!(settled(&mut book, 5_000_000), "recovery back -5000000");
+        assert_eq!((settled(&mut book, 0), book.check_close(100)), (String::new(), None));
     }
 
     #[test]

@@ -192,6 +192,7 @@ impl Ledger {
                 });
             });
             *verdicts = next;
+            self.settle_restore(verdicts).await?;
             passes += 1;
             let is_clear = |verdict: &Verdict| verdict.is_compared || verdict.figures.held == Held::Closing;
             if passes == PASSES || verdicts.values().all(is_clear) {
@@ -199,6 +200,33 @@ impl Ledger {
             }
             sleep(PAUSE).await;
         }
+    }
+
+    /// Empties the unknown channel once each channel that has moved on is closed and settled.
+    async fn settle_restore(&self, verdicts: &mut BTreeMap<Account, Verdict>) -> Option<()> {
+        let is_settled = |id: &ChannelId| {
+            let verdict = verdicts.get(&Account::Channel(id.0));
+            verdict.is_some_and(|it| it.is_compared && matches!(it.figures.held, Held::Closed { .. }))
+        };
+        let moved_on = block_in_place(|| self.moved_on_channels());
+        if !moved_on.iter().all(is_settled) {
+            return Some(());
+        }
+        let found = if moved_on.is_empty() {
+            self.forget_restore();
+            Vec::new()
+        } else {
+            let found = self.found_payments().await;
+            found.inspect_err(|error| tracing::debug!(%error, "cannot read the found payments")).ok()?
+        };
+        let account = Account::unknown_channel();
+        let booked_msat = verdicts.get(&account).map_or(0, |verdict| verdict.figures.booked_msat);
+        if booked_msat != 0 || !found.is_empty() {
+            block_in_place(|| self.parts.queue.with_state(|locked| self.book_found(locked, &found, booked_msat)));
+            // The account is busy until a pass has seen these entries.
+            verdicts.insert(account, Verdict::next(None, Figures { booked_msat, held: Held::Moving }, now_ms()));
+        }
+        Some(())
     }
 
     /// Takes the four steps of the module's documentation.
@@ -241,6 +269,7 @@ impl Ledger {
                 }
                 (Some(Holding::Closed { msat }), _) => Held::Closed { msat: *msat },
                 (Some(_), _) => Held::Closing,
+                (None, _) if *account == Account::unknown_channel() => Held::Closing,
                 (None, _) => Held::Closed { msat: 0 },
             };
             (account.clone(), Figures { booked_msat, held })
@@ -278,6 +307,9 @@ impl Ledger {
                 }
             }
             (_, Some((id, true))) => self.change(&mut books, id, |book| {
+                if self.parts.restore.has_moved_on(&id) {
+                    book.note_moved_on();
+                }
                 let asked_for_cold = self.parts.kv.get(COLD_CLOSES, &hex::encode(id.0)).is_some();
                 self.book(book.settle(id, excess_msat, asked_for_cold));
                 if let Some(missing_msat) = book.check_close(self.parts.manager.current_best_block().height) {
@@ -306,7 +338,8 @@ impl Ledger {
         let differences = verdicts.values().map(|verdict| verdict.difference_msat.abs());
         let unexplained_close_msat = block_in_place(|| {
             let height = self.parts.manager.current_best_block().height;
-            self.books().channels.values().map(|book| book.unexplained_msat(height)).sum()
+            let closes_msat: i64 = self.books().channels.values().map(|book| book.unexplained_msat(height)).sum();
+            closes_msat + self.remainder().unexplained_msat(height)
         });
         let result = v1::CheckLedgerResponse {
             accounts: shown.map(|(account, verdict)| verdict.message(account)).collect(),

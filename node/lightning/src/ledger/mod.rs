@@ -3,6 +3,7 @@
 //! - The database books payments and forwards itself, from their rows.
 //! - [`journal`] books the wallet's confirmed transactions, as [`transactions`] interprets them.
 //! - [`channel`] books a channel's push, and what its close has cost.
+//! - [`restored`] books the payments that a restore has found.
 //! - [`settled`] lets old transactions leave the wallet and return, without any entry.
 //! - [`check`] compares the committed balances with the [`holdings`].
 //!
@@ -15,6 +16,7 @@ mod channel;
 mod check;
 mod holdings;
 mod journal;
+mod restored;
 mod settled;
 mod transactions;
 
@@ -32,6 +34,7 @@ use holdfast_commit::{
 use holdfast_gossip::scid;
 use holdfast_model::{Account, Effect, EntryKind, LedgerEntry, LedgerRow, Reader};
 use holdfast_proto::node::{count, signed, timestamp, v1};
+use holdfast_requests::restore::Restore;
 use holdfast_signer_client::{RemoteChannelSigner, RemoteKeys};
 use holdfast_wallet::Wallet;
 use lightning::{
@@ -46,6 +49,7 @@ use self::{channel::ChannelBook, check::Checks, journal::Journal, transactions::
 pub use self::{
     holdings::shares,
     journal::{Annotate, Annotation, TRANSACTIONS, WarmJournal},
+    restored::note_found,
 };
 use crate::{
     channels::{
@@ -79,6 +83,7 @@ pub struct LedgerParts {
     pub wallet: Arc<Wallet>,
     pub spends: Arc<ChannelSpends>,
     pub unfunded: Arc<Unfunded>,
+    pub restore: Arc<Restore>,
     pub annotate: Box<Annotate>,
 }
 

@@ -4,6 +4,7 @@
 
 use hex::FromHex;
 use holdfast_commit::queue::CommitLock;
+use holdfast_lightning::ledger::note_found;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentFilter, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{error::Error, lightning::parse, receipts::SIGNED_AT_ONCE, signer::v1::OrderState};
 use holdfast_requests::restore::OWNER_LOST;
@@ -142,6 +143,7 @@ impl Receiving {
         let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))?;
         let answer = answer.map_err(|error| Error::unavailable(format!("the signers' receipts: {error}")))?;
         for &(hash, amount_msat) in &answer.paid {
+            note_found(&self.kv, Direction::Inbound, hash);
             self.restore_deposit(hash, amount_msat).await?;
         }
         if !answer.paid.is_empty() {

@@ -8,6 +8,7 @@
 use std::time::{Duration, Instant};
 
 use holdfast_commit::queue::CommitLock;
+use holdfast_lightning::ledger::note_found;
 use holdfast_model::{Direction, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{
     Message,
@@ -201,6 +202,7 @@ impl Sending {
             fee_msat: paid_msat.map(|msat| msat.saturating_sub(asked_msat)),
             ..PaymentChange::new(id, Direction::Outbound, PaymentKind::Bolt11, PaymentStatus::Succeeded)
         };
+        note_found(&self.receiving.kv, Direction::Outbound, id);
         self.accepted.end(locked, row);
         // No message of a peer follows that would bring a commit.
         self.calls.queue().wake();

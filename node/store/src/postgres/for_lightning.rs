@@ -7,7 +7,7 @@ use bitcoin::Txid;
 use holdfast_model::{
     ChannelRow, Direction, ForwardFilter, ForwardRow, ForwardTotals, KeyRow, LedgerBalances, MonitorKey, OfferRow,
     Opening, Page, PartRow, PaymentFilter, PaymentRow, ReadError, Reader, Recalled, SettledTransaction,
-    TransactionPlace, TransactionRange,
+    TransactionPlace, TransactionRange, UnbookedPayment,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 
@@ -108,6 +108,14 @@ impl Reader for PgReader {
 
     async fn ledger_balances(&self) -> Result<LedgerBalances, ReadError> {
         PgReader::ledger_balances(self).await
+    }
+
+    async fn unbooked_payments(
+        &self,
+        direction: Direction,
+        ids: &[[u8; 32]],
+    ) -> Result<Vec<UnbookedPayment>, ReadError> {
+        PgReader::unbooked_payments(self, direction, ids).await
     }
 
     async fn settled(&self, txids: &[Txid]) -> Result<Vec<SettledTransaction>, ReadError> {

@@ -4,14 +4,16 @@
 //! reader that sees an entry therefore sees all entries before it. Their times can be out of order.
 
 use holdfast_model::{
-    Account, EntryDetails, EntryKind, LedgerBalances, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail, ReadError,
+    Account, Direction, EntryDetails, EntryKind, LedgerBalances, LedgerCursor, LedgerEntry, LedgerRow, LedgerTail,
+    ReadError, UnbookedPayment,
 };
 use holdfast_postgres::Failure;
 use holdfast_proto::node::{Word, signed};
 use tokio_postgres::Row;
 
 use super::from_bigint;
-use super::read::{PgReader, period};
+use super::read::{PgReader, array, period};
+use super::rows::direction_name;
 use super::text::given;
 
 impl PgReader {
@@ -60,6 +62,30 @@ impl PgReader {
             }
         }
         Ok(balances)
+    }
+
+    /// What the ledger lacks of those of these payments that have succeeded.
+    pub async fn unbooked_payments(
+        &self,
+        direction: Direction,
+        ids: &[[u8; 32]],
+    ) -> Result<Vec<UnbookedPayment>, ReadError> {
+        let ids: Vec<&[u8]> = ids.iter().map(|id| &id[..]).collect();
+        let decode = |row: &Row| {
+            Ok(UnbookedPayment {
+                payment_id: array(row.try_get(0)?)?,
+                direction,
+                amount_msat: from_bigint(row.try_get(1)?),
+                fee_msat: from_bigint(row.try_get(2)?),
+                details: EntryDetails {
+                    idempotency_key: row.try_get(3)?,
+                    label: given(row, 4)?,
+                    is_rebalance: row.try_get(5)?,
+                    txid: None,
+                },
+            })
+        };
+        self.rows(UNBOOKED, &[&ids, &direction_name(direction)], decode).await
     }
 
     /// What these channels have sent and received in HTLCs, by their ids in hex.
@@ -113,6 +139,21 @@ const END: &str = "SELECT sequence, (extract(epoch FROM at) * 1000)::bigint,
 const BALANCES: &str =
     "SELECT account, greatest(-3e18, least(3e18, msat))::bigint FROM holdfast.ledger_balances WHERE msat <> 0
     UNION ALL SELECT NULL, count(*) FROM holdfast.paid_twice";
+
+/// A payment with the hash of our own invoice has come back, or was internal. So only its fee has left, and as much as the
+/// ledger has booked as received.
+const UNBOOKED: &str = "SELECT p.payment_id,
+        holdfast.capped(greatest(0, CASE WHEN is_own THEN parts.other_msat ELSE p.amount_msat END - parts.amount_msat)),
+        holdfast.capped(greatest(0, p.fee_msat - parts.fee_msat)),
+        details.idempotency_key, details.label, details.is_paid_by_us
+    FROM holdfast.payments p, holdfast.payment_details(p.payment_id, p.direction) AS details,
+        LATERAL (SELECT p.direction = 'outbound' AND EXISTS (
+            SELECT FROM holdfast.payments i WHERE i.payment_id = p.payment_id AND i.direction <> 'outbound') AS is_own) own,
+        LATERAL (SELECT COALESCE(sum(t.amount_msat) FILTER (WHERE t.direction = p.direction), 0) AS amount_msat,
+                COALESCE(sum(t.fee_msat) FILTER (WHERE t.direction = p.direction), 0) AS fee_msat,
+                COALESCE(sum(t.amount_msat) FILTER (WHERE t.direction <> p.direction), 0) AS other_msat
+            FROM holdfast.payment_parts t WHERE t.payment_id = p.payment_id AND t.outcome = 'succeeded') parts
+    WHERE p.payment_id = ANY ($1) AND p.direction = $2 AND p.status = 'succeeded' ORDER BY p.sequence";
 
 fn cursor(row: &Row) -> Result<LedgerCursor, Failure> {
     Ok(LedgerCursor { sequence: from_bigint(row.try_get(0)?), at_ms: from_bigint(row.try_get(1)?) })

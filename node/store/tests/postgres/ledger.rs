@@ -164,3 +164,26 @@ async fn invoices_that_were_paid_twice_are_listed_whether_before_or_after_the_mi
         assert_eq!(reader.ledger_balances().await.unwrap().paid_twice, 1);
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_found_payment_lacks_only_what_neither_its_parts_nor_our_own_invoice_explain() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let paid = |id, status| {
+        let row = payment(id, Direction::Outbound, status);
+        Effect::Payment(PaymentChange { amount_msat: Some(500), fee_msat: Some(9), ..row })
+    };
+    let effects = vec![
+        paid(1, PaymentStatus::Succeeded),
+        paid(2, PaymentStatus::Succeeded),
+        Effect::PaymentPart(PaymentPart { fee_msat: 4, ..part([2; 32], [2; 32], Direction::Outbound, "aa", 200) }),
+        paid(3, PaymentStatus::Succeeded),
+        Effect::Payment(payment(3, Direction::Inbound, PaymentStatus::Pending)),
+        paid(4, PaymentStatus::Pending),
+    ];
+    store.commit(&Batch { effects, ..Batch::default() }).await.unwrap();
+    let reader = PgReader::of_primary(server.config());
+    let unbooked = reader.unbooked_payments(Direction::Outbound, &[1, 2, 3, 4].map(|id| [id; 32])).await.unwrap();
+    let amounts = Vec::from_iter(unbooked.iter().map(|it| (it.payment_id[0], it.amount_msat, it.fee_msat)));
+    assert_eq!(amounts, [(1, 500, 9), (2, 300, 5), (3, 0, 9)]);
+}

@@ -10,6 +10,8 @@ use serde_json::{Value, json};
 
 /// More than a sweep costs in these histories.
 pub const SWEEP_MSAT: i64 = 5_000_000;
+/// The account of the payments that a restore has found.
+const UNKNOWN: &str = "channel:unknown";
 
 pub struct Judge<'a> {
     scene: &'a Scene,
@@ -19,7 +21,7 @@ pub struct Judge<'a> {
     /// What the payers have reported. [`Self::lightning`] adds what the payees have.
     pub totals: Lightning,
     pub forwarded_msat: u64,
-    /// What the ledger must lack: payments from before the first step, and those that a restore has lost.
+    /// What the channels' accounts must lack: payments from before the first step, and those that a restore has lost.
     forgotten: Lightning,
     /// Each payment that a peer may receive, and each withdrawal that was ordered.
     pub payments_msat: Vec<u64>,
@@ -30,7 +32,7 @@ pub struct Judge<'a> {
     /// The accounts of the channels that a restore has closed, our last share according to the peer, and the cost of
     /// the commitment.
     pub given_up: Vec<(String, i64, i64)>,
-    /// For each of them, by how many millisatoshi our share had moved since the backup, and the height of the restore.
+    /// For each of them, by how many millisatoshi our share had grown since the backup, and the height of the restore.
     pub unbooked: Vec<(i64, u32)>,
 }
 
@@ -84,17 +86,25 @@ impl<'a> Judge<'a> {
         self.scene.wait_for("the ledger to agree with bitcoind", PROMPT, agrees).await
     }
 
-    /// The node must report what restores have lost, for a day and unless it is dust, and no other difference in a close.
+    /// The node must report what restores have lost and not found again, for a day and unless it is dust, and no other
+    /// difference in a close.
     pub async fn explains_the_closes(&self) -> Result<()> {
         let reported_msat = self.scene.ledger_is_equal().await?.unexplained_close_msat;
-        let (height, mut least_msat, mut most_msat) = (self.scene.bitcoind().height().await?, 0, 0);
+        let found = found(&self.scene.entries().await?);
+        let [received_msat, sent_msat, fees_msat] =
+            [Kind::Received, Kind::Sent, Kind::RoutingFee].map(|kind| found.change_msat(kind));
+        let is_lost = received_msat.unsigned_abs() <= self.forgotten.received_msat
+            && sent_msat.unsigned_abs() <= self.forgotten.sent_msat;
+        ensure!(is_lost, "the node has found more than was lost:\n{}", lines(&found));
+        let grown_msat: i64 = self.unbooked.iter().map(|(msat, _)| msat).sum();
+        let rest_msat = (grown_msat - received_msat - sent_msat - fees_msat).abs();
         // A commitment rounds our share to satoshi.
+        let rounding_msat = 1000 * i64::try_from(self.unbooked.len())?;
         let reported = |msat: i64| if msat > 546_000 { msat } else { 0 };
-        for (msat, restored) in &self.unbooked {
-            least_msat += if height < restored + 144 { reported(msat - 1000) } else { 0 };
-            most_msat += reported(msat + 1000);
-        }
-        let expected = least_msat..=most_msat;
+        let height = self.scene.bitcoind().height().await?;
+        let is_recent = self.unbooked.iter().all(|(_, restored)| height < restored + 144);
+        let least_msat = if is_recent { reported(rest_msat - rounding_msat - 1000) } else { 0 };
+        let expected = least_msat..=reported(rest_msat + rounding_msat);
         println!("closes differ by {reported_msat} msat");
         ensure!(expected.contains(&reported_msat), "closes must differ by {expected:?} msat");
         Ok(())
@@ -111,11 +121,12 @@ impl<'a> Judge<'a> {
             let is_whole = (0..cost_msat + 1000).contains(&(share_msat - claimed_msat));
             ensure!(is_whole, "{account} had {share_msat} msat, and has paid {claimed_msat}:\n{all}");
         }
-        // The payments that a restore has lost are booked as `lost` or `penalty`.
+        // The payments that a restore has lost are booked in the unknown channel.
         let is_given_up = |entry: &v1::LedgerEntry| {
             self.given_up.iter().any(|(account, ..)| [&entry.from_account, &entry.to_account].contains(&account))
         };
-        let of = |kind| entries.0.iter().filter(move |entry| entry.kind() == kind && !is_given_up(entry));
+        let is_restored = |entry: &v1::LedgerEntry| is_given_up(entry) || is_unknown(entry);
+        let of = |kind| entries.0.iter().filter(move |entry| entry.kind() == kind && !is_restored(entry));
         // A share below the dust limit has no output.
         let is_dust = of(Kind::Lost).all(|entry| entry.amount_msat < 546_000);
         ensure!(is_dust && of(Kind::Lost).count() <= self.closes, "more than dust is lost:\n{all}");
@@ -160,7 +171,8 @@ impl<'a> Judge<'a> {
             (Kind::Deposit, deposited.cast_signed() * 1000),
             (Kind::Withdrawal, -withdrawn.iter().sum::<u64>().cast_signed() * 1000),
         ] {
-            all.push((format!("{kind:?}"), entries.change_msat(kind) - self.before.change_msat(kind), msat));
+            let earlier_msat = self.before.change_msat(kind) + found(entries).change_msat(kind);
+            all.push((format!("{kind:?}"), entries.change_msat(kind) - earlier_msat, msat));
         }
         let twice = (
             surplus(&withdrawn, &self.withdrawals_sat),
@@ -219,6 +231,15 @@ pub fn commitment_cost_msat(capacity_sat: i64, commitment: &Transaction) -> i64 
 /// Where all withdrawals go. Nobody spends from it.
 pub fn elsewhere() -> Address {
     Address::p2wsh(&ScriptBuf::from_bytes(b"withdrawals".to_vec()), Network::Regtest)
+}
+
+/// The entries of the unknown channel.
+fn found(entries: &Entries) -> Entries {
+    Entries(entries.0.iter().filter(|entry| is_unknown(entry)).cloned().collect())
+}
+
+fn is_unknown(entry: &v1::LedgerEntry) -> bool {
+    entry.from_account == UNKNOWN || entry.to_account == UNKNOWN
 }
 
 fn peers_received_msat(scene: &Scene) -> Vec<u64> {
