@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     Refusal, Rule,
     bytes::{Bytes, Digest, TxId},
-    ledger::{Listed, Place},
+    ledger::{FundingSpend, Listed},
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -16,7 +16,7 @@ pub struct Sightings {
     /// The height of the block in which the funding output was spent, and the transaction.
     pub spent: Option<(u32, TxId)>,
     /// Which commitment this transaction is. `None` for a cooperative close or a breach.
-    pub(super) on_chain: Option<Place>,
+    pub(super) on_chain: Option<FundingSpend>,
     /// Its outputs that somebody has to claim in time.
     pub(super) outputs: Vec<Output>,
     /// Unused. Records of earlier versions list the transactions that were signed to take back HTLCs.
@@ -79,7 +79,7 @@ impl Sightings {
 
     /// `funding-spent`. LDK may ask for another commitment before it sees the one on the chain. Nobody gains by that:
     /// as long as the ledger has the one on the chain, HTLCs that are not in it cover nothing.
-    pub(crate) fn check_unspent(&self, next: Place) -> Result<(), Refusal> {
+    pub(crate) fn check_unspent(&self, next: FundingSpend) -> Result<(), Refusal> {
         match self.spent {
             Some((height, _)) if self.on_chain.is_none_or(|on_chain| on_chain.is_shared_with(next)) => {
                 Rule::FundingSpent.refuse(format!("the funding output was spent in block {height}"))
@@ -89,12 +89,12 @@ impl Sightings {
     }
 
     /// Whether this commitment is on the chain.
-    pub fn is_spent_by(&self, commitment: Place) -> bool {
+    pub fn is_spent_by(&self, commitment: FundingSpend) -> bool {
         self.on_chain == Some(commitment)
     }
 
     /// Whether this commitment is on the chain, and nothing is left to watch in this output of it.
-    pub fn has_forgotten(&self, commitment: Place, index: u32) -> bool {
+    pub fn has_forgotten(&self, commitment: FundingSpend, index: u32) -> bool {
         self.is_spent_by(commitment) && self.outputs.iter().all(|output| output.index != index)
     }
 

@@ -15,7 +15,7 @@ use holdfast_proto::{
 use holdfast_signer_keys::{ChannelKeys, NodeKeys, secp};
 use holdfast_signer_rules::{
     channel::{Bytes, ChannelState, Funding},
-    ledger::{Listed, Place, Side},
+    ledger::{FundingSpend, Listed, Side},
 };
 use lightning::{
     ln::chan_utils::{
@@ -81,7 +81,7 @@ impl Channel {
     pub fn newest_commitment(&self) -> Result<HalfSigned, String> {
         let newest = self.state.endorsements.last_key_value();
         let (number, endorsement) = newest.ok_or("it was last used before the signer kept the peer's signatures")?;
-        let htlcs = endorsement.with_output(self.state.ledger.pending(Place::Commitment(Side::Holder, *number)));
+        let htlcs = endorsement.with_output(self.state.ledger.pending(FundingSpend::Commitment(Side::Holder, *number)));
         let number = CommitmentNumber::new("number", *number).map_err(|error| error.to_string())?;
         let fields = CommitmentFields {
             number,

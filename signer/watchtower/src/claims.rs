@@ -16,7 +16,7 @@ use holdfast_proto::lightning::{CommitmentNumber, SpendableOutput};
 use holdfast_signer_keys::{Secret, commitment_number};
 use holdfast_signer_rules::{
     channel::{Bytes, Digest},
-    ledger::{DUST_SAT, Listed, Place, Side},
+    ledger::{DUST_SAT, FundingSpend, Listed, Side},
 };
 use lightning::{
     chain::transaction::OutPoint as LdkOutPoint,
@@ -233,7 +233,7 @@ impl Search<'_> {
         if endorsement.is_none() && !outputs.is_empty() {
             self.found.lost.push("the signer lacks the peer's signatures on the payments in our commitment".into());
         }
-        let place = Place::Commitment(Side::Holder, number.get());
+        let place = FundingSpend::Commitment(Side::Holder, number.get());
         let mut payments = self.payments(Side::Holder, &channel.state.ledger.pending(place), keys);
         for ((vout, output), signature) in outputs.into_iter().zip(signatures) {
             let outpoint = OutPoint { txid: self.txid, vout };
@@ -278,7 +278,7 @@ impl Search<'_> {
         if let Some(secret) = secret {
             return self.revoked(number, secret, &keys);
         }
-        let place = Place::Commitment(Side::Counterparty, number);
+        let place = FundingSpend::Commitment(Side::Counterparty, number);
         let mut payments = self.payments(Side::Counterparty, &channel.state.ledger.pending(place), &keys);
         // The ledger may lack this commitment.
         payments.extend(self.all_payments(&keys));
@@ -440,7 +440,13 @@ impl Search<'_> {
 
     /// Removes the HTLC of the next output, and returns it if that is unspent. Two outputs can differ in nothing but the
     /// expiry. Both the transaction and the ledger sort them by that (BOLT 3).
-    fn take(&self, payments: &mut Vec<Payment>, place: Place, outpoint: OutPoint, output: &TxOut) -> Option<Payment> {
+    fn take(
+        &self,
+        payments: &mut Vec<Payment>,
+        place: FundingSpend,
+        outpoint: OutPoint,
+        output: &TxOut,
+    ) -> Option<Payment> {
         let is_unspent = self.unspent.contains_key(&outpoint);
         // The ledger has forgotten its HTLC, so this output must not take the place of an equal one.
         if !is_unspent && self.channel.state.sightings.has_forgotten(place, outpoint.vout) {

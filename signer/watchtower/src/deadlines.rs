@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bitcoin::{Amount, FeeRate};
 use holdfast_signer_rules::{
     channel::{Bytes, ChannelState, Digest},
-    ledger::{DUST_SAT, Listed, Place, Side},
+    ledger::{DUST_SAT, FundingSpend, Listed, Side},
 };
 use lightning::ln::chan_utils::HTLCOutputInCommitment;
 
@@ -143,7 +143,7 @@ pub fn pending(state: &ChannelState) -> Vec<Listed> {
     let mut pending = BTreeSet::new();
     for (side, newest) in [(Side::Holder, state.holder.newest), (Side::Counterparty, state.counterparty.newest)] {
         for number in newest.into_iter().flat_map(|newest| newest.saturating_sub(1)..=newest) {
-            pending.extend(state.ledger.pending(Place::Commitment(side, number)));
+            pending.extend(state.ledger.pending(FundingSpend::Commitment(side, number)));
         }
     }
     // Equal HTLCs count one by one.

@@ -15,7 +15,7 @@ use holdfast_signer_keys::funding_output;
 use holdfast_signer_rules::{
     bound::penalties,
     channel::ChannelState,
-    ledger::{Place, Side},
+    ledger::{FundingSpend, Side},
     spending::Books,
 };
 
@@ -187,7 +187,7 @@ impl<'a> Survey<'a> {
     fn find_unswept(&self) -> Result<BTreeSet<u32>, Error> {
         let second_level = |record: &Record| {
             let (_, txid) = record.state.sightings.spent.filter(|(height, _)| !self.is_recent(*height))?;
-            let (_, Place::Commitment(Side::Holder, number)) = record.state.live(txid)? else { return None };
+            let (_, FundingSpend::Commitment(Side::Holder, number)) = record.state.live(txid)? else { return None };
             let (channel, number) = (self.channel(record).ok()?, CommitmentNumber::new("number", number).ok()?);
             Some(format!(
                 "raw({})",

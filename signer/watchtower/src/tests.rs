@@ -26,7 +26,7 @@ use holdfast_signer_keys::{funding_output, secp};
 use holdfast_signer_rules::{
     chain::ChainView,
     channel::{Bytes, ChannelState, Commitment, Endorsement, Funding, FundingOutpoint, Parameters},
-    ledger::{Listed, Money, Place, Side},
+    ledger::{FundingSpend, Listed, Money, Side},
     spending::Books,
 };
 use lightning::{
@@ -339,7 +339,7 @@ impl Scene {
             htlcs.push(trimmed);
             let preimages = vec![(hash_of(PREIMAGE), Bytes(PREIMAGE))];
             let money = Money { balance_msat: self.balance_sat() * 1000, htlcs, preimages, ..Money::default() };
-            state.ledger.commit(Place::Commitment(side, NUMBER), &money);
+            state.ledger.commit(FundingSpend::Commitment(side, NUMBER), &money);
             if side == Side::Counterparty {
                 counterparty.insert(NUMBER, recorded);
                 continue;

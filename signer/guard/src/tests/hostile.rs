@@ -4,7 +4,7 @@ use holdfast_fuzz::hostile::patch;
 use holdfast_signer_rules::{
     allowance::Spending,
     chain::ChainView,
-    ledger::{Listed, Place, Side},
+    ledger::{FundingSpend, Listed, Side},
     orders::{self, Order, Purpose},
     spending::Books,
 };
@@ -94,7 +94,7 @@ fn store() -> Arc<EmbeddedStore> {
         let mut channel = draft.channel(&ID).clone();
         let htlc = |outgoing| Listed { hash: Bytes([1; 32]), outgoing, expiry: 500, amount_msat: 1_000 };
         let money = Money { balance_msat: 1_000, htlcs: vec![htlc(true), htlc(false)], ..Money::default() };
-        channel.ledger.commit(Place::Commitment(Side::Holder, 0), &money);
+        channel.ledger.commit(FundingSpend::Commitment(Side::Holder, 0), &money);
         draft.set_channel(ID, channel);
         let order = Order { left_msat: 1, until_ms: u64::MAX, kind: orders::Kind::Ordered };
         draft.set_order(Purpose::push(), Some(order));

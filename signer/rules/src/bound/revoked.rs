@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::{
     archive,
     channel::ChannelState,
-    ledger::{DUST_SAT, Listed, Place, Side},
+    ledger::{DUST_SAT, FundingSpend, Listed, Side},
     spending::Books,
 };
 
@@ -31,7 +31,7 @@ pub fn keep(books: &mut dyn Books, keys_id: &[u8; 32], next: &ChannelState) {
     let is_new = |number: &u64| before.counterparty.revoked != Some(*number);
     let Some(number) = next.counterparty.revoked.filter(is_new) else { return };
     let [mut gone, staying] =
-        [number, number + 1].map(|number| before.ledger.pending(Place::Commitment(Side::Counterparty, number)));
+        [number, number + 1].map(|number| before.ledger.pending(FundingSpend::Commitment(Side::Counterparty, number)));
     gone.retain(|htlc| htlc.amount_msat / 1000 >= DUST_SAT && staying.binary_search(htlc).is_err());
     gone.dedup();
     if !gone.is_empty() {

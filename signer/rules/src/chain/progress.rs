@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     channel::{Bytes, ChannelState, Funding, TxId},
-    ledger::{Listed, Place},
+    ledger::{FundingSpend, Listed},
     sightings::{Fate, Output, Sightings},
 };
 
@@ -42,7 +42,7 @@ pub trait Scripts: Payees {
         &self,
         keys_id: &[u8; 32],
         channel: &ChannelState,
-        commitment: (&Funding, Place),
+        commitment: (&Funding, FundingSpend),
         htlcs: &[Listed],
     ) -> Option<Vec<ScriptBuf>>;
 }

@@ -8,7 +8,7 @@ use bitcoin::{OutPoint, ScriptBuf, Transaction, TxOut, hashes::Hash};
 use super::{block::Block, progress::outpoint};
 use crate::{
     channel::{Bytes, ChannelState, Funding, TxId},
-    ledger::{Listed, Place, Side, WEIGHT_OF_CLAIM},
+    ledger::{FundingSpend, Listed, Side, WEIGHT_OF_CLAIM},
     sightings::{Fate, Output},
 };
 
@@ -42,7 +42,7 @@ pub(super) fn see(channel: &mut ChannelState, keys_id: &[u8; 32], block: &Block,
         while let Some(spend) = output.watched(closing).and_then(|coin| Spend::of(block, coin)) {
             output.fate = match (output.fate, output.htlc, channel.sightings.on_chain) {
                 (Fate::Moved { height: moved, to, .. }, ..) => Fate::Moved { height: moved, to, spent: Some(height) },
-                (_, Some(htlc), Some(Place::Commitment(Side::Holder, number))) => {
+                (_, Some(htlc), Some(FundingSpend::Commitment(Side::Holder, number))) => {
                     let is_ours = spend.is_our_second_level(channel, keys_id, number, &htlc, payees);
                     if is_ours { Fate::Ours(height) } else { Fate::Theirs(height) }
                 }

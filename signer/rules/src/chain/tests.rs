@@ -15,7 +15,7 @@ use prost::Message;
 use super::*;
 use crate::{
     channel::{ChannelState, Commitment, Funding, FundingOutpoint, Parameters, TxId},
-    ledger::{Listed, Money, Place, Side},
+    ledger::{FundingSpend, Listed, Money, Side},
 };
 
 /// Mines regtest blocks. Each branch has other ones.
@@ -147,8 +147,8 @@ impl World {
         let money = Money { balance_msat: 1_000_000_000, htlcs: htlcs.to_vec(), ..Money::default() };
         let known = Commitment { content: Bytes([0; 32]), txid: id(&commitment) };
         self.channel.fundings[0].counterparty.insert(0, known);
-        self.channel.ledger.commit(Place::Commitment(Side::Counterparty, 0), &money);
-        self.channel.ledger.commit(Place::Commitment(Side::Holder, 0), &money);
+        self.channel.ledger.commit(FundingSpend::Commitment(Side::Counterparty, 0), &money);
+        self.channel.ledger.commit(FundingSpend::Commitment(Side::Holder, 0), &money);
         commitment
     }
 
@@ -186,7 +186,7 @@ impl Scripts for Simple {
         &self,
         _: &[u8; 32],
         _: &ChannelState,
-        _: (&Funding, Place),
+        _: (&Funding, FundingSpend),
         htlcs: &[Listed],
     ) -> Option<Vec<ScriptBuf>> {
         Some(htlcs.iter().map(|htlc| script(htlc.amount_msat / 1000)).collect())
@@ -326,12 +326,12 @@ fn a_commitment_on_the_chain_decides_what_is_pending() {
     let commitment = world.commit(&funding, &[htlc(true, 20_000, 1), htlc(true, 30_000, 2), htlc(true, 500, 3)]);
     // Only our own commitment has the fourth.
     let money = Money { balance_msat: 1_000_000_000, htlcs: vec![htlc(true, 40_000, 4)], ..Money::default() };
-    world.channel.ledger.commit(Place::Commitment(Side::Holder, 1), &money);
-    let on_chain = Place::Commitment(Side::Counterparty, 0);
+    world.channel.ledger.commit(FundingSpend::Commitment(Side::Holder, 1), &money);
+    let on_chain = FundingSpend::Commitment(Side::Counterparty, 0);
     world.mine(std::slice::from_ref(&commitment));
     assert!(world.channel.sightings.is_spent_by(on_chain));
-    assert!(world.channel.sightings.check_unspent(Place::Commitment(Side::Counterparty, 1)).is_ok());
-    assert!(world.channel.sightings.check_unspent(Place::Commitment(Side::Counterparty, 2)).is_err());
+    assert!(world.channel.sightings.check_unspent(FundingSpend::Commitment(Side::Counterparty, 1)).is_ok());
+    assert!(world.channel.sightings.check_unspent(FundingSpend::Commitment(Side::Counterparty, 2)).is_err());
     world.wait(4);
     assert_eq!(world.payments(), [1, 2, 3, 4], "the commitment is not final yet");
     world.wait(1);
@@ -380,7 +380,7 @@ fn a_close_ends_everything_and_an_old_state_raises_an_alarm() {
         }
         world.mine(std::slice::from_ref(&closing));
         let closed = is_old_state.then_some(world.miner.height);
-        assert!(world.channel.sightings.check_unspent(Place::Commitment(Side::Counterparty, 1)).is_err());
+        assert!(world.channel.sightings.check_unspent(FundingSpend::Commitment(Side::Counterparty, 1)).is_err());
         assert_eq!(world.channel.sightings.unpunished(), closed);
         world.wait(5);
         assert_eq!(world.payments().is_empty(), !is_old_state, "the peer may take it until we have punished it");

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Refusal, Rule, RulesConfig,
-    ledger::{Money, Place},
+    ledger::{FundingSpend, Money},
     orders::Purpose,
     pass::{Pass, Passes},
 };
@@ -51,7 +51,7 @@ pub(super) fn sign(
         if !state.ledger.is_settled() {
             return Rule::CloseHtlcs.refuse("a payment is still pending in this channel");
         }
-        record(&mut next, Place::Close, money);
+        record(&mut next, FundingSpend::Close, money);
     }
     Ok(if *next == *state { Verdict::Same } else { Verdict::Next(next) })
 }
@@ -118,7 +118,7 @@ mod tests {
         };
         let pending = Listed { outgoing: true, amount_msat: 1_000, expiry: 500, hash: Bytes([1; 32]) };
         let money = Money { balance_msat: 9_000, htlcs: vec![pending], ..Money::default() };
-        state.ledger.commit(Place::Commitment(Side::Holder, 0), &money);
+        state.ledger.commit(FundingSpend::Commitment(Side::Holder, 0), &money);
         let close = |state: &ChannelState| sign(state, outpoint, &Payee::Holder, &Money::default());
         assert_eq!(close(&state).unwrap_err().rule, Rule::CloseHtlcs);
         state.lost = true;

@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Refusal, Rule,
     bytes::{Point, TxId},
-    ledger::{Money, Place, Side},
+    ledger::{FundingSpend, Money, Side},
 };
 
 pub(super) fn sign(
@@ -48,14 +48,14 @@ pub(super) fn sign(
     }
     check_first(number, money.htlcs.len())?;
     close::check_open(state)?;
-    state.sightings.check_unspent(Place::Commitment(Side::Counterparty, number))?;
+    state.sightings.check_unspent(FundingSpend::Commitment(Side::Counterparty, number))?;
     next(state, |state| {
         state.counterparty.newest = state.counterparty.newest.max(Some(number));
         state.counterparty.points.insert(number, point);
         if let Some(funding) = state.funding_mut(outpoint) {
             funding.counterparty.insert(number, commitment);
         }
-        record(state, Place::Commitment(Side::Counterparty, number), money);
+        record(state, FundingSpend::Commitment(Side::Counterparty, number), money);
     })
 }
 
@@ -86,7 +86,7 @@ pub(super) fn revokes(state: &ChannelState, number: u64, secret: [u8; 32], point
         state.counterparty.revoked = Some(number);
         state.counterparty.secrets = secrets;
         // A commitment on the chain counts, even if the peer revokes it.
-        if !state.sightings.is_spent_by(Place::Commitment(Side::Counterparty, number)) {
+        if !state.sightings.is_spent_by(FundingSpend::Commitment(Side::Counterparty, number)) {
             state.ledger.revoke(Side::Counterparty, number);
         }
         // Keep the commitment that was just revoked, for claims: a peer may broadcast it and then revoke it, before LDK

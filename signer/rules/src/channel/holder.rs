@@ -8,7 +8,7 @@ use super::{
 use crate::{
     Refusal, Rule,
     bytes::{Digest, TxId},
-    ledger::{Place, Side},
+    ledger::{FundingSpend, Side},
 };
 
 pub(super) fn validate(
@@ -44,7 +44,7 @@ pub(super) fn validate(
             funding.holder.insert(number, *commitment);
         }
         state.endorsements.insert(number, endorsement.clone());
-        record(state, Place::Commitment(Side::Holder, number), money);
+        record(state, FundingSpend::Commitment(Side::Holder, number), money);
     })
 }
 

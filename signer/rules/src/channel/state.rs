@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::{Closing, Risk, endorsement::Endorsement, secrets::RevealedSecrets, verdict::after};
 use crate::{
     bytes::{Digest, Point, TxId},
-    ledger::{Ledger, Place, Side},
+    ledger::{FundingSpend, Ledger, Side},
     or_default,
     sightings::Sightings,
 };
@@ -137,11 +137,12 @@ impl ChannelState {
     }
 
     /// The commitment with this txid, if it is not revoked.
-    pub fn live(&self, txid: TxId) -> Option<(&Funding, Place)> {
+    pub fn live(&self, txid: TxId) -> Option<(&Funding, FundingSpend)> {
         self.fundings.iter().find_map(|funding| {
             let find = |side, commitments: &BTreeMap<u64, Commitment>, oldest: u64| {
                 let mut live = commitments.range(oldest..);
-                live.find(|(_, commitment)| commitment.txid == txid).map(|(number, _)| Place::Commitment(side, *number))
+                live.find(|(_, commitment)| commitment.txid == txid)
+                    .map(|(number, _)| FundingSpend::Commitment(side, *number))
             };
             let counterparty = || find(Side::Counterparty, &funding.counterparty, after(self.counterparty.revoked));
             find(Side::Holder, &funding.holder, 0).or_else(counterparty).map(|place| (funding, place))

@@ -3,7 +3,7 @@
 use super::state::{ChannelState, Funding, FundingOutpoint};
 use crate::{
     Refusal, Rule,
-    ledger::{Money, Place},
+    ledger::{FundingSpend, Money},
 };
 
 /// The change that must be durable before a permitted step is answered.
@@ -21,7 +21,7 @@ pub(super) fn next(state: &ChannelState, change: impl FnOnce(&mut ChannelState))
 }
 
 /// Records the money of a commitment or a close. The ledger cannot follow a splice.
-pub(super) fn record(state: &mut ChannelState, place: Place, money: &Money) {
+pub(super) fn record(state: &mut ChannelState, place: FundingSpend, money: &Money) {
     state.closing.note(money);
     if let [_] = state.fundings[..] {
         state.ledger.commit(place, money);

@@ -17,7 +17,7 @@ use crate::{
     bound::Bound,
     chain::FINAL,
     channel::{Admission, ChannelState, Closing},
-    ledger::Place,
+    ledger::FundingSpend,
     notes::{CURRENT, Note},
     orders::Purpose,
     pass::Pass,
@@ -177,7 +177,7 @@ pub(super) fn is_on_chain(channel: &ChannelState) -> bool {
 
 /// Whether another wallet will not fund the channel after all. A signed close proves nothing: its funding may still confirm.
 pub(super) fn is_cancelled(channel: &ChannelState) -> bool {
-    external::is_cancelled(channel) && !channel.ledger.has_place(Place::Close)
+    external::is_cancelled(channel) && !channel.ledger.has_place(FundingSpend::Close)
 }
 
 /// Whether no reorganisation can bring the channel back.

@@ -6,25 +6,25 @@ use std::{iter, ops::Range};
 
 use holdfast_signer_kernel::ROUNDING_MSAT;
 
-use super::{Htlc, Ledger, Listed, Money, PLACES, Place, STRAY, Side, State};
+use super::{FundingSpend, Htlc, Ledger, Listed, Money, PLACES, STRAY, Side, State};
 
 impl Ledger {
     /// An imagined channel with only these HTLCs, to see what they add to an account.
     pub(super) fn offering(htlcs: Vec<Listed>) -> Self {
         let mut ledger = Self::default();
-        ledger.commit(Place::Commitment(Side::Counterparty, 0), &Money { htlcs, ..Money::default() });
+        ledger.commit(FundingSpend::Commitment(Side::Counterparty, 0), &Money { htlcs, ..Money::default() });
         ledger
     }
 
     /// Records the money of a new commitment or close.
-    pub fn commit(&mut self, place: Place, money: &Money) {
+    pub fn commit(&mut self, place: FundingSpend, money: &Money) {
         if self.ended {
             return;
         }
         let before = self.before(place);
         // Several closes may be signed, and the peer chooses.
-        let lowest = if place == Place::Close { self.balances[place.index()] } else { None };
-        let (is_ours, place) = (matches!(place, Place::Commitment(Side::Holder, _)), place.index());
+        let lowest = if place == FundingSpend::Close { self.balances[place.index()] } else { None };
+        let (is_ours, place) = (matches!(place, FundingSpend::Commitment(Side::Holder, _)), place.index());
         self.balances[place] = Some(lowest.map_or(money.balance_msat, |lowest| lowest.min(money.balance_msat)));
         for (hash, preimage) in &money.preimages {
             let known = self.range(hash);
@@ -47,7 +47,7 @@ impl Ledger {
 
     /// Our claims that the peer has acknowledged with a revocation, and that our next commitment therefore has (BOLT 2).
     fn acknowledged_claims(&self, before: usize) -> Vec<Listed> {
-        let theirs = [0, 1].map(|number| Place::Commitment(Side::Counterparty, number).index());
+        let theirs = [0, 1].map(|number| FundingSpend::Commitment(Side::Counterparty, number).index());
         let groups = self.htlcs.chunk_by(|one, other| one.listed == other.listed);
         let new = |equal: &[Htlc]| {
             let settled = |place: usize| equal.iter().filter(|htlc| htlc.state(place) == State::Settled).count();
@@ -84,11 +84,11 @@ impl Ledger {
     }
 
     /// The previous transaction, if its amounts are known.
-    fn before(&self, place: Place) -> Option<usize> {
+    fn before(&self, place: FundingSpend) -> Option<usize> {
         match place {
-            Place::Commitment(_, 0) => None,
-            Place::Commitment(side, number) => Some(Place::Commitment(side, number - 1).index()),
-            Place::Close => (0..PLACES - 1).find(|place| self.balances[*place].is_some()),
+            FundingSpend::Commitment(_, 0) => None,
+            FundingSpend::Commitment(side, number) => Some(FundingSpend::Commitment(side, number - 1).index()),
+            FundingSpend::Close => (0..PLACES - 1).find(|place| self.balances[*place].is_some()),
         }
         .filter(|before| self.balances[*before].is_some())
     }

@@ -43,7 +43,7 @@ pub struct Ledger {
     book: Book,
     /// The funding output is on the chain, so the peer's payments in this channel are real.
     pub backed: bool,
-    /// Our balance in each transaction that can still be broadcast, by [`Place`].
+    /// Our balance in each transaction that can still be broadcast, by [`FundingSpend`].
     balances: [Option<u64>; PLACES],
     /// Sorted, so that the HTLCs of a payment are neighbours.
     htlcs: Vec<Htlc>,
@@ -85,7 +85,7 @@ pub struct Part {
 /// A transaction that spends the funding output. Only two consecutive commitments of each side can be broadcast, so the last
 /// bit of the number tells them apart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Place {
+pub enum FundingSpend {
     Commitment(Side, u64),
     Close,
 }
@@ -107,7 +107,7 @@ enum State {
     Settled = 2,
 }
 
-impl Place {
+impl FundingSpend {
     /// Whether one of the two transactions replaces the other in the ledger.
     pub(crate) fn is_shared_with(self, other: Self) -> bool {
         self.index() == other.index()
@@ -156,18 +156,18 @@ impl Ledger {
     /// The commitment can no longer be broadcast.
     pub fn revoke(&mut self, side: Side, number: u64) {
         if !self.ended {
-            self.remove(Place::Commitment(side, number).index());
+            self.remove(FundingSpend::Commitment(side, number).index());
         }
     }
 
     /// Only this transaction is left, because it is on the chain.
-    pub(crate) fn keep_only(&mut self, place: Place) {
+    pub(crate) fn keep_only(&mut self, place: FundingSpend) {
         (0..PLACES).filter(|other| *other != place.index()).for_each(|other| self.remove(other));
         self.ended = true;
     }
 
     /// Resolves an HTLC of a confirmed transaction: its recipient has `claimed` it, or nobody can any more.
-    pub(crate) fn resolve_on_chain(&mut self, place: Place, over: &Listed, claimed: bool) {
+    pub(crate) fn resolve_on_chain(&mut self, place: FundingSpend, over: &Listed, claimed: bool) {
         let place = place.index();
         let is_it = |htlc: &&mut Htlc| htlc.listed == *over && htlc.state(place) == State::Pending;
         // Strays come last. Fees may have taken them, so even a claim does not make them cover.
@@ -229,10 +229,10 @@ impl Ledger {
 impl Ledger {
     /// Whether this commitment's amounts are known. They are unknown if an earlier version signed it.
     pub fn has(&self, side: Side, number: u64) -> bool {
-        self.has_place(Place::Commitment(side, number))
+        self.has_place(FundingSpend::Commitment(side, number))
     }
 
-    pub(crate) fn has_place(&self, place: Place) -> bool {
+    pub(crate) fn has_place(&self, place: FundingSpend) -> bool {
         self.balances[place.index()].is_some()
     }
 
@@ -366,7 +366,7 @@ impl Ledger {
     }
 
     /// The HTLCs that are pending in a transaction.
-    pub fn pending(&self, place: Place) -> Vec<Listed> {
+    pub fn pending(&self, place: FundingSpend) -> Vec<Listed> {
         let pending = self.htlcs.iter().filter(|htlc| htlc.state(place.index()) == State::Pending);
         pending.map(|htlc| htlc.listed).collect()
     }

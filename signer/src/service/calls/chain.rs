@@ -18,7 +18,7 @@ use crate::{
         chain::{Block, Scripts},
         channel::{ChannelState, Funding},
         closing::places,
-        ledger::{Listed, Place, Side},
+        ledger::{FundingSpend, Listed, Side},
         purses::{Draws, upgrade},
         spending::{Books, lapsed::Covers, life::onchain},
     },
@@ -101,10 +101,10 @@ impl Scripts for SignerCore {
         &self,
         keys_id: &[u8; 32],
         channel: &ChannelState,
-        (funding, place): (&Funding, Place),
+        (funding, place): (&Funding, FundingSpend),
         htlcs: &[Listed],
     ) -> Option<Vec<ScriptBuf>> {
-        let Place::Commitment(side, number) = place else { return None };
+        let FundingSpend::Commitment(side, number) = place else { return None };
         let parameters = recorded_parameters(funding).ok()?;
         let (directed, point) = match side {
             Side::Holder => {

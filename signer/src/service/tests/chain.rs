@@ -14,7 +14,7 @@ use crate::{
     rules::{
         chain::{Block, ChainView, Scripts},
         channel::{Bytes, ChannelState, Funding, FundingOutpoint, Parameters},
-        ledger::{self, Listed, Money, Place},
+        ledger::{self, FundingSpend, Listed, Money},
         spending::Books,
     },
 };
@@ -66,7 +66,7 @@ fn the_outputs_of_htlcs_are_found_in_the_commitments_of_both_sides() {
                 hash: Bytes(htlc.payment_hash.as_slice().try_into().unwrap()),
             };
             let listed: Vec<_> = commitment.htlcs.iter().map(listed).collect();
-            let place = Place::Commitment(side, 1);
+            let place = FundingSpend::Commitment(side, 1);
             let scripts = signer.core.of_htlcs(&KEYS_ID, &channel, (&funding, place), &listed).unwrap();
             for (htlc, script) in listed.iter().zip(scripts) {
                 let value = sat(htlc.amount_msat / 1000);
@@ -82,7 +82,7 @@ fn the_outputs_of_htlcs_are_found_in_the_commitments_of_both_sides() {
 fn the_work_for_a_block_is_linear_in_the_channels_that_share_a_hash() {
     let look_ups = |channels: u8| {
         let Side { core, .. } = Side::new(1);
-        let (hash, place) = (Bytes([1; 32]), |number| Place::Commitment(ledger::Side::Holder, number));
+        let (hash, place) = (Bytes([1; 32]), |number| FundingSpend::Commitment(ledger::Side::Holder, number));
         let [pending, mut closed] = [false, true].map(|outgoing| {
             let htlcs = vec![Listed { outgoing, amount_msat: 1000, expiry: 200, hash }];
             let mut channel = ChannelState::default();
@@ -114,7 +114,7 @@ fn a_claimed_payment_that_does_not_come_in_raises_an_alarm() {
     let htlc = |outgoing| Listed { outgoing, amount_msat: 1000, expiry: 200, hash };
     let commit = |channel: &mut ChannelState, number, htlcs, preimages| {
         let money = Money { balance_msat: 0, htlcs, preimages, ..Money::default() };
-        channel.ledger.commit(Place::Commitment(ledger::Side::Holder, number), &money);
+        channel.ledger.commit(FundingSpend::Commitment(ledger::Side::Holder, number), &money);
     };
     let (mut paid, mut unpaid) = (ChannelState::default(), ChannelState::default());
     commit(&mut paid, 0, vec![htlc(true)], vec![]);
@@ -137,7 +137,7 @@ fn an_overdue_payment_raises_an_alarm() {
         let htlc = Listed { outgoing, amount_msat: 1000, expiry, hash: Bytes([1; 32]) };
         let mut channel = ChannelState::default();
         let money = Money { balance_msat: 0, htlcs: vec![htlc], ..Money::default() };
-        channel.ledger.commit(Place::Commitment(ledger::Side::Holder, 0), &money);
+        channel.ledger.commit(FundingSpend::Commitment(ledger::Side::Holder, 0), &money);
         channel
     };
     for (height, left) in [(100, None), (101, Some(49)), (160, Some(-10))] {

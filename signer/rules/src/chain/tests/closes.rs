@@ -5,7 +5,7 @@ use std::slice::from_ref;
 use super::*;
 use crate::sightings::{Fate, Output, Sightings};
 
-const THEIRS: Place = Place::Commitment(Side::Counterparty, 0);
+const THEIRS: FundingSpend = FundingSpend::Commitment(Side::Counterparty, 0);
 const HASH: Digest = Bytes([1; 32]);
 
 impl World {
@@ -51,7 +51,7 @@ fn each_htlc_gets_an_output_of_its_own() {
     let sightings = &world.channel.sightings;
     assert_eq!(Vec::from_iter(sightings.outputs.iter().map(|output| output.index)), [1, 2, u32::MAX, 0]);
     assert_eq!([2, 3].map(|index| sightings.has_forgotten(THEIRS, index)), [false, true]);
-    assert!(!sightings.has_forgotten(Place::Commitment(Side::Holder, 0), 3));
+    assert!(!sightings.has_forgotten(FundingSpend::Commitment(Side::Holder, 0), 3));
     assert_eq!(sightings.unpunished(), None);
 }
 

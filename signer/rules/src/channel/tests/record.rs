@@ -4,7 +4,7 @@ use holdfast_proto::signer::v1;
 use prost::Message;
 
 use super::*;
-use crate::ledger::{Place, Side};
+use crate::ledger::{FundingSpend, Side};
 
 const SIGN: Op = Op::SignCounterparty { funding: 0, offset: 0, content: 0, right_point: true };
 const REVOKE: Op = Op::Revoke { offset: 0, right: true };
@@ -25,7 +25,7 @@ fn the_ledger_has_exactly_the_unrevoked_commitments() {
         assert!(dance.state.is_ledger_complete());
         for ((side, number), is_live) in commitments.into_iter().zip(expected) {
             let live = dance.state.live(commitment(u8::from(side == Side::Holder), 0, number, 0).txid);
-            assert_eq!(live.map(|(_, place)| place), is_live.then_some(Place::Commitment(side, number)));
+            assert_eq!(live.map(|(_, place)| place), is_live.then_some(FundingSpend::Commitment(side, number)));
             assert_eq!(dance.state.ledger.has(side, number), is_live);
             let mut without = dance.state.clone();
             without.ledger.revoke(side, number);
@@ -38,7 +38,7 @@ fn the_ledger_has_exactly_the_unrevoked_commitments() {
 fn a_commitment_in_a_block_outlasts_its_revocation() {
     let mut dance = Dance::new();
     dance.state.sightings.spent = Some((100, commitment(0, 0, 0, 0).txid));
-    dance.state.sightings.on_chain = Some(Place::Commitment(Side::Counterparty, 0));
+    dance.state.sightings.on_chain = Some(FundingSpend::Commitment(Side::Counterparty, 0));
     dance.must(SIGN);
     dance.must(REVOKE);
     assert!(dance.state.ledger.has(Side::Counterparty, 0));

@@ -113,7 +113,7 @@ fn income_does_not_refill_the_allowance() {
 fn what_is_on_the_chain_is_not_revoked() {
     let mut node = forwarding(1140, 1100);
     let ledger = node.ledger_mut(1);
-    ledger.keep_only(Place::Commitment(THEIRS, NEWER));
+    ledger.keep_only(FundingSpend::Commitment(THEIRS, NEWER));
     ledger.revoke(THEIRS, NEWER);
     commit_next(ledger, Side::Holder, &money(UNIT, &[]));
     assert_eq!(cost_of_failing(&node), UNIT);
@@ -124,8 +124,8 @@ fn what_was_claimed_on_the_chain_was_paid() {
     let closed = |reclaimed: bool| {
         let mut node = forwarding(1140, 1100);
         let ledger = node.ledger_mut(1);
-        ledger.keep_only(Place::Commitment(THEIRS, NEWER));
-        ledger.resolve_on_chain(Place::Commitment(THEIRS, NEWER), &htlc(true, 1100), !reclaimed);
+        ledger.keep_only(FundingSpend::Commitment(THEIRS, NEWER));
+        ledger.resolve_on_chain(FundingSpend::Commitment(THEIRS, NEWER), &htlc(true, 1100), !reclaimed);
         node
     };
     assert_eq!(cost_of_failing(&closed(true)), 0);
@@ -143,7 +143,7 @@ fn what_was_claimed_on_the_chain_was_paid() {
 #[test]
 fn one_timeout_brings_back_one_htlc() {
     let mut ledger = with(0, &[htlc(true, 1100); 2]);
-    let on_chain = Place::Commitment(THEIRS, NEWER);
+    let on_chain = FundingSpend::Commitment(THEIRS, NEWER);
     ledger.keep_only(on_chain);
     ledger.resolve_on_chain(on_chain, &htlc(true, 1100), false);
     assert_eq!(ledger.pending(on_chain), [htlc(true, 1100)]);

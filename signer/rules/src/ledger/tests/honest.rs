@@ -193,7 +193,9 @@ impl World {
         }
         let money = channel.money(Side::Counterparty);
         let number = channel.newest[Side::Counterparty as usize] + 1;
-        self.change(of, "we sign", |ledger| ledger.commit(Place::Commitment(Side::Counterparty, number), &money));
+        self.change(of, "we sign", |ledger| {
+            ledger.commit(FundingSpend::Commitment(Side::Counterparty, number), &money)
+        });
         self.channels[of].committed(Side::Counterparty, number);
         self.channels[of].advance(0, 2);
     }
@@ -207,7 +209,9 @@ impl World {
         }
         let money = channel.money(Side::Holder);
         let number = channel.newest[Side::Holder as usize] + u64::from(!again);
-        self.change(of, "the peer signs", |ledger| ledger.commit(Place::Commitment(Side::Holder, number), &money));
+        self.change(of, "the peer signs", |ledger| {
+            ledger.commit(FundingSpend::Commitment(Side::Holder, number), &money)
+        });
         self.channels[of].committed(Side::Holder, number);
         self.channels[of].advance(2, 0);
     }

@@ -42,7 +42,7 @@ const UNIT: u64 = 1_000_000;
 fn opened(balance_msat: u64) -> Ledger {
     let mut ledger = Ledger { book: Book::funded_with(balance_msat), backed: true, ..Ledger::default() };
     for side in [Side::Holder, Side::Counterparty] {
-        ledger.commit(Place::Commitment(side, 0), &Money { balance_msat, ..Money::default() });
+        ledger.commit(FundingSpend::Commitment(side, 0), &Money { balance_msat, ..Money::default() });
     }
     ledger
 }
@@ -53,8 +53,8 @@ const NEWER: u64 = 2;
 
 /// Records the next commitment, which becomes [`NEWER`]. The one before becomes [`OLDER`].
 fn commit_next(ledger: &mut Ledger, side: Side, money: &Money) {
-    ledger.commit(Place::Commitment(side, NEWER + 1), money);
-    let [older, newer] = [OLDER, NEWER].map(|number| Place::Commitment(side, number).index());
+    ledger.commit(FundingSpend::Commitment(side, NEWER + 1), money);
+    let [older, newer] = [OLDER, NEWER].map(|number| FundingSpend::Commitment(side, number).index());
     ledger.balances.swap(older, newer);
     for htlc in &mut ledger.htlcs {
         let (before, after) = (htlc.state(older), htlc.state(newer));

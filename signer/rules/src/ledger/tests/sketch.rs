@@ -17,8 +17,10 @@ pub const PREIMAGE: Digest = Bytes([9; 32]);
 pub const IN: Listed = Listed { hash: HASH, outgoing: false, expiry: EXPIRY, amount_msat: UNIT };
 pub const OUT: Listed = Listed { outgoing: true, ..IN };
 
-pub const OURS: [Place; 2] = [Place::Commitment(Side::Holder, 0), Place::Commitment(Side::Holder, 1)];
-pub const THEIRS: [Place; 2] = [Place::Commitment(Side::Counterparty, 0), Place::Commitment(Side::Counterparty, 1)];
+pub const OURS: [FundingSpend; 2] =
+    [FundingSpend::Commitment(Side::Holder, 0), FundingSpend::Commitment(Side::Holder, 1)];
+pub const THEIRS: [FundingSpend; 2] =
+    [FundingSpend::Commitment(Side::Counterparty, 0), FundingSpend::Commitment(Side::Counterparty, 1)];
 
 const MARKS: [(&str, u16); 3] = [(" untimely", UNTIMELY), (" stray", STRAY), (" forfeited", FORFEITED)];
 

@@ -69,7 +69,7 @@ impl World {
                 return None;
             }
             let judged = self.node.after(of, |ledger| match replaces {
-                true => ledger.commit(Place::Commitment(side, NEWER), &money),
+                true => ledger.commit(FundingSpend::Commitment(side, NEWER), &money),
                 false => commit_next(ledger, side, &money),
             });
             live.push(money);

@@ -13,7 +13,7 @@ fn after(htlcs: &str, change: impl FnOnce(&mut Ledger)) -> String {
 }
 
 /// Adds a side's commitment 1, in which our balance is `gained_msat` above that of its commitment 0.
-fn next(htlcs: &str, side: [Place; 2], gained_msat: u64, money: Money) -> String {
+fn next(htlcs: &str, side: [FundingSpend; 2], gained_msat: u64, money: Money) -> String {
     after(htlcs, |ledger| {
         let balance_msat = ledger.balances[side[0].index()].unwrap() + gained_msat;
         ledger.commit(side[1], &Money { balance_msat, ..money });
@@ -102,7 +102,7 @@ fn the_search_for_unstated_failures_is_limited() {
 
 #[test]
 fn the_worst_signed_close_counts_but_only_the_last_version_of_a_commitment() {
-    for (place, least_msat) in [(Place::Close, 3), (OURS[0], 4)] {
+    for (place, least_msat) in [(FundingSpend::Close, 3), (OURS[0], 4)] {
         let mut ledger = Ledger::default();
         for balance_msat in [5, 3, 4] {
             ledger.commit(place, &Money { balance_msat, ..Money::default() });
@@ -111,7 +111,7 @@ fn the_worst_signed_close_counts_but_only_the_last_version_of_a_commitment() {
     }
     for htlc in ["out s...", "out ...s"] {
         let mut ledger = sketch(htlc);
-        ledger.commit(Place::Close, &Money { balance_msat: BOOK - UNIT, ..Money::default() });
+        ledger.commit(FundingSpend::Close, &Money { balance_msat: BOOK - UNIT, ..Money::default() });
         assert_eq!(ledger.given_away_msat(), 0, "a close keeps what was paid");
     }
 }
