@@ -55,6 +55,7 @@ pub mod lightning;
 pub mod node;
 pub mod orders;
 pub mod pki;
+pub mod proofs;
 pub mod quorum;
 pub mod receipts;
 mod redact;

@@ -286,6 +286,12 @@ impl RemoteKeys {
         self.attempt("sign_receipts", |signer| signer.sign_receipts(request.clone()))
     }
 
+    /// Returns the newest block that the signers have checked, with their signature. Blocks.
+    pub fn sign_tip(&self) -> Result<v1::SignTipResponse, Error> {
+        let term = self.0.session.term;
+        self.attempt("sign_tip", |signer| signer.sign_tip(v1::SignTipRequest { term }))
+    }
+
     /// Returns the signers' confirmation that another wallet may fund these outputs, or cancels it. Blocks.
     pub fn confirm_funding(
         &self,

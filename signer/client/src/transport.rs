@@ -8,6 +8,7 @@ pub type Answer<T> = Box<dyn FnOnce(Result<T, Error>) + Send>;
 /// Calls that came after the trait's release have a default, so that existing transports still compile.
 macro_rules! method {
     (sign_receipts $($rest:tt)*) => { method!(@later sign_receipts $($rest)*); };
+    (sign_tip $($rest:tt)*) => { method!(@later sign_tip $($rest)*); };
     (confirm_funding $($rest:tt)*) => { method!(@later confirm_funding $($rest)*); };
     (get_policy $($rest:tt)*) => { method!(@later get_policy $($rest)*); };
     (set_policy $($rest:tt)*) => { method!(@later set_policy $($rest)*); };

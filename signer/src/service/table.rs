@@ -77,6 +77,7 @@ calls! {
     Token    Quiet   sign_gossip(SignGossipRequest) -> SignatureResponse;
     Token    Logged  sign_message(SignMessageRequest) -> SignMessageResponse { stoppable: true };
     Token    Quiet   sign_receipts(SignReceiptsRequest) -> SignReceiptsResponse;
+    Token    Quiet   sign_tip(SignTipRequest) -> SignTipResponse;
 
     // Channels.
     Lead     Quiet   get_channel_public_keys(GetChannelPublicKeysRequest) -> ChannelPublicKeys;

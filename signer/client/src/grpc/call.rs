@@ -35,9 +35,8 @@ impl Call {
                 _ => Needs::Records,
             },
             patience: match name {
-                "ecdh" | "sign_gossip" | "sign_invoice" | "sign_message" | "sign_receipts" | "confirm_funding" => {
-                    NEXT_TOKEN_AFTER
-                }
+                "ecdh" | "sign_gossip" | "sign_invoice" | "sign_message" | "sign_receipts" | "sign_tip"
+                | "confirm_funding" => NEXT_TOKEN_AFTER,
                 _ => NEXT_SIGNER_AFTER,
             },
         }

@@ -1,9 +1,10 @@
-//! Blocks that the leader shows the signer.
+//! Blocks that the leader shows the signer, and the signer's word on the newest one.
 
 use bitcoin::{ScriptBuf, Transaction, consensus, secp256k1::PublicKey};
 use holdfast_proto::{
     error::Error,
     lightning::{CommitmentNumber, parse},
+    proofs::tip_digest,
     signer::v1,
 };
 use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
@@ -50,6 +51,18 @@ impl<'a> Call<'a> {
             });
             let earlier_hashes = hashes.split_off(hashes.len().min(1));
             Ok(v1::ConnectBlocksResponse { height, block_hash: hashes.pop().unwrap_or_default(), earlier_hashes })
+        })
+    }
+
+    pub fn sign_tip(&mut self, _: v1::SignTipRequest) -> Result<Parsed<'a, v1::SignTipResponse>, Error> {
+        let signer = self.signer;
+        Decision::None.then(move || {
+            // A decision also sees the blocks that another signer has just added.
+            let (height, hash) =
+                signer.guard.decide(|draft| Ok((draft.chain().height, draft.chain().hashes().next())))?;
+            let Some(hash) = hash else { return Ok(v1::SignTipResponse::default()) };
+            let (_, signature) = signer.sign_as_node(&tip_digest(signer.network, height, hash))?.serialize_compact();
+            Ok(v1::SignTipResponse { height, block_hash: consensus::serialize(&hash), signature: signature.to_vec() })
         })
     }
 }

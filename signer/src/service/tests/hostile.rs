@@ -189,6 +189,7 @@ fn of_the_node(side: &Side, operator: &Operator) -> Vec<Valid> {
         valid(side, "ecdh", &ecdh),
         valid(side, "sign_invoice", &v1::SignInvoiceRequest { term: 1, invoice }),
         valid(side, "sign_receipts", &v1::SignReceiptsRequest { term: 1, payment_hashes: vec![vec![1; 32]] }),
+        valid(side, "sign_tip", &v1::SignTipRequest { term: 1 }),
         valid(side, "sign_message", &operator.message(side, b"hello")),
         valid(side, "connect_blocks", &v1::ConnectBlocksRequest { term: 1, height: 0, blocks: vec![genesis] }),
     ]

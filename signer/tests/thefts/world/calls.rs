@@ -306,6 +306,7 @@ impl World {
         ask!(self, get_per_commitment_points, request).unwrap();
         let _ = ask!(self, sign_message, v1::SignMessageRequest { term, message: bytes(), order: None });
         let _ = ask!(self, sign_receipts, v1::SignReceiptsRequest { term, payment_hashes: vec![hash_of(1)] });
+        let _ = ask!(self, sign_tip, v1::SignTipRequest { term });
         let request = v1::GetOrderOutcomesRequest { term, payment_hashes: vec![hash_of(1)], ..Default::default() };
         let _ = ask!(self, get_order_outcomes, v1::GetOrderOutcomesRequest { list_granted: true, ..request });
 
