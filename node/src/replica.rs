@@ -23,6 +23,7 @@ mod own_address;
 mod preimages;
 mod prepare;
 mod presence;
+mod proofs;
 mod receipts;
 mod rehearsal;
 mod roles;
@@ -93,6 +94,8 @@ pub struct Replica {
     receipts: Arc<PgReader>,
     /// When a gateway has last demanded receipts.
     receipts_demanded_at: watch::Sender<Option<tokio::time::Instant>>,
+    /// What the leader knows of its proofs for gateways.
+    proofs: Arc<proofs::State>,
     aside: Arc<Aside>,
     /// Runs the hub and a built-in front, which answer pings while LDK waits for the signer.
     peers_runtime: Aside,
@@ -183,6 +186,7 @@ impl Replica {
             reader: Arc::new(PgReader::new(config.postgres.clone()).on(aside.handle().clone())),
             receipts: Arc::new(PgReader::of_primary(config.postgres.clone())),
             receipts_demanded_at: watch::Sender::default(),
+            proofs: Arc::default(),
             aside,
             peers_runtime: Aside::start("holdfast-peers").map_err(ReplicaError::Thread)?,
             front_calls: Arc::default(),
@@ -337,6 +341,7 @@ impl Replica {
             preimages::Preimages { signers: self.signer.clone(), store: self.receipts.clone(), term }.hand_over(),
         );
         tasks.spawn(receipts::Receipts::new(self, term).collect(node.clone()));
+        tasks.spawn(proofs::Proofs::new(self, term).run(node.clone()));
         if self.config.operators.is_none() {
             tasks.spawn(self.clone().grant_only_reading_once_held(node.clone()));
         }

@@ -7,7 +7,7 @@ use std::{
 };
 
 use bitcoin::{
-    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid, Witness,
+    Amount, Block, BlockHash, Network, OutPoint, ScriptBuf, Transaction, TxOut, Txid, Witness, block::Header,
     consensus::encode::serialize_hex,
 };
 use holdfast_bitcoind::{Endpoint, Failure, Method, Rpc, printable};
@@ -110,6 +110,16 @@ impl Bitcoind {
 
     pub async fn block_hash(&self, height: u32) -> io::Result<BlockHash> {
         self.fleet.block_hash(height).await
+    }
+
+    /// Returns the header of a block, and then those of its ancestors: at most `most` in all.
+    pub async fn headers(&self, hash: BlockHash, height: u32, most: u32) -> io::Result<Vec<Header>> {
+        self.fleet.headers(BestBlock::new(hash, height), height.saturating_sub(most.saturating_sub(1))).await
+    }
+
+    /// Returns a block. Unlike with [`Self::needed_block`], the node can go on without it.
+    pub async fn block(&self, hash: BlockHash) -> io::Result<Arc<Block>> {
+        self.fleet.block(hash).await
     }
 
     /// Height of the best chain.

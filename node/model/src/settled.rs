@@ -43,6 +43,12 @@ impl TransactionPlace {
         Txid::from_byte_array(std::array::from_fn(|index| self.0[35 - index]))
     }
 
+    /// Returns `None` for an unconfirmed transaction.
+    pub fn height(&self) -> Option<u32> {
+        let below = u32::from_be_bytes(std::array::from_fn(|index| self.0[index]));
+        (below > 0).then(|| UNCONFIRMED.saturating_sub(below))
+    }
+
     fn of_parts(height: Option<u32>, id: [u8; 32]) -> Self {
         let mut bytes = [0; 36];
         bytes[..4].copy_from_slice(&UNCONFIRMED.saturating_sub(height.unwrap_or(UNCONFIRMED)).to_be_bytes());

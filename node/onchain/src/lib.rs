@@ -12,6 +12,7 @@ mod deposits;
 mod divide;
 mod errors;
 pub mod labels;
+pub mod mined;
 mod publish;
 mod quote;
 mod rescan;

@@ -38,14 +38,14 @@ use holdfast_requests::{
 };
 
 use super::{Replica, Role, members};
-use super::{calls::ApiCalls, chain::each_bitcoind, receipts::Receipts};
+use super::{calls::ApiCalls, chain::each_bitcoind, proofs::Proofs, receipts::Receipts};
 
 #[async_trait]
 impl Backend for Replica {
     fn leading(&self) -> Option<Arc<dyn NodeOps>> {
         let role = self.role.read().unwrap_or_else(PoisonError::into_inner);
         let Role::Leading { term, node, .. } = &*role else { return None };
-        Some(Arc::new(ApiCalls(node.clone(), Receipts::new(self, *term))))
+        Some(Arc::new(ApiCalls(node.clone(), Receipts::new(self, *term), Proofs::new(self, *term))))
     }
 
     fn readiness(&self) -> Result<(), Vec<String>> {

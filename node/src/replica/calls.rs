@@ -14,10 +14,10 @@ use holdfast_proto::{
 use holdfast_requests::{calls::parse, quarantine::Suspect};
 use tokio::task::block_in_place;
 
-use super::{imported, lost_owners, receipts::Receipts};
+use super::{imported, lost_owners, proofs::Proofs, receipts::Receipts};
 
 /// The leader's node, as the API calls it.
-pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts);
+pub(super) struct ApiCalls(pub Arc<LightningNode>, pub Receipts, pub Proofs);
 
 #[async_trait]
 impl LeaderCalls for ApiCalls {
@@ -220,6 +220,20 @@ impl LeaderCalls for ApiCalls {
 
     async fn get_receipts(&self, request: v1::GetReceiptsRequest) -> Result<v1::GetReceiptsResponse, Error> {
         self.1.get(&self.0, request).await
+    }
+
+    async fn prove_transactions(
+        &self,
+        request: v1::ProveTransactionsRequest,
+    ) -> Result<v1::ProveTransactionsResponse, Error> {
+        self.2.prove(&self.0, request).await
+    }
+
+    async fn get_block_headers(
+        &self,
+        request: v1::GetBlockHeadersRequest,
+    ) -> Result<v1::GetBlockHeadersResponse, Error> {
+        self.2.headers(request).await
     }
 
     async fn submit(&self, request: v1::SubmitRequest) -> Result<v1::SubmitResponse, Error> {

@@ -30,7 +30,7 @@ pub use spending::{
 pub use storage::warm::WarmWallet;
 pub use transactions::{
     conflicts::DoubleSpent,
-    history::{History, HistoryVersion, Listed, Mined, Movement},
+    history::{History, HistoryVersion, Listed, Mined, Movement, OwnOutput},
     unconfirmed::Ancestors,
     unknown::TellUnknownPayment,
 };

@@ -2,7 +2,7 @@
 
 use std::{
     collections::HashSet,
-    io,
+    io, iter,
     ops::RangeInclusive,
     sync::{Arc, PoisonError},
     time::{Duration, Instant},
@@ -112,6 +112,16 @@ impl Fleet {
                 }
             });
         }
+    }
+
+    /// The headers from `top` down to the height `last`. If some are in memory, it returns only those.
+    pub async fn headers(&self, top: BestBlock, last: u32) -> io::Result<Vec<Header>> {
+        let known: Vec<Header> = {
+            let view = self.view();
+            let chain = iter::successors(view.header(&top.block_hash), |it| view.header(&it.header.prev_blockhash));
+            chain.take_while(|it| it.height >= last).take(HEADERS as usize).map(|it| it.header).collect()
+        };
+        if known.is_empty() { self.descend(top, last).await } else { Ok(known) }
     }
 
     /// The block of the best chain at this height.

@@ -65,10 +65,15 @@ impl GatewaySettings {
     }
 
     pub(super) fn judge(&self, now: Instant) -> Vec<Finding> {
+        compare_with_first(&GATEWAY_DIFFERS, "gateway", &self.recent(now))
+    }
+
+    /// Returns the reports that are still current, by name.
+    pub(super) fn recent(&self, now: Instant) -> Vec<(String, Fingerprints)> {
         let recent = self.0.iter().filter(|(_, at)| now < *at + REPORT_LIFETIME);
         let mut all: Vec<_> = recent.map(|(report, _)| report.clone()).collect();
         all.sort_by(|(one, _), (other, _)| one.cmp(other));
-        compare_with_first(&GATEWAY_DIFFERS, "gateway", &all)
+        all
     }
 }
 

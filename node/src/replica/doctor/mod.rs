@@ -6,6 +6,7 @@ mod bitcoinds;
 mod burn;
 mod caps;
 mod clients;
+mod deposits;
 mod fronts;
 mod groups;
 mod growth;
@@ -235,6 +236,8 @@ impl Replica {
                 findings.extend(health.gateways.judge(now));
                 findings.extend(health.gateway_settings.judge(Instant::now()));
                 findings.extend(health.macaroons.judge(now, Instant::now()));
+                let gateways = health.gateway_settings.recent(Instant::now());
+                findings.extend(deposits::judge(&gateways, self.proofs.has_tip(), self.proofs.pruned()));
             }
             if self.config.fronts.listen.is_some() {
                 findings.extend(fronts::judge(&node.hub().serving_fronts(), now));

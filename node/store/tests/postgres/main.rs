@@ -25,6 +25,7 @@ mod pages;
 mod payable;
 mod payments;
 mod plans;
+mod proofs;
 mod receipts;
 mod refusals;
 mod revoked;

@@ -79,6 +79,13 @@ pub struct Movement {
     pub paid: Vec<Option<KeychainKind>>,
 }
 
+/// An output that pays to the wallet, with the index of its address.
+pub struct OwnOutput {
+    pub vout: u32,
+    pub index: u32,
+    pub is_change: bool,
+}
+
 /// A transaction that is in the best chain, or may still get there.
 pub struct Listed {
     pub txid: Txid,
@@ -168,6 +175,19 @@ impl Wallet {
         let paid = listed.tx.output.iter().map(|output| Some(scripts.place(&output.script_pubkey)?.keychain));
         let known = Movement::of(scripts, listed.txid, listed.tx.clone());
         Movement { paid: paid.collect(), spent_sat: listed.spent_sat.clone().unwrap_or(known.spent_sat), tx: known.tx }
+    }
+
+    /// Returns a transaction without its witnesses, and its outputs that pay to the wallet.
+    pub fn own_outputs(&self, listed: &Listed) -> (Transaction, Vec<OwnOutput>) {
+        let mut tx = Transaction::clone(&listed.tx);
+        tx.input.iter_mut().for_each(|input| input.witness.clear());
+        let inner = self.lock();
+        let own = (0..).zip(&tx.output).filter_map(|(vout, output)| {
+            let place = inner.wallet.scripts().place(&output.script_pubkey)?;
+            Some(OwnOutput { vout, index: place.index, is_change: place.keychain == KeychainKind::Internal })
+        });
+        let own = own.collect();
+        (tx, own)
     }
 
     pub fn movement(&self, txid: Txid) -> Option<Movement> {

@@ -1,0 +1,111 @@
+//! Stores a proof for each mined transaction of the wallet, before bitcoind prunes its block.
+//!
+//! A new leader looks at all transactions, which fills the gaps that a restore or an earlier release has left. After
+//! that, it looks at those that a block or a rescan adds.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use holdfast_leader::LightningNode;
+use holdfast_model::{TransactionPlace, TransactionRange};
+use holdfast_ops::outage::Outage;
+use holdfast_proto::error::Error;
+use holdfast_store::postgres::MinedAt;
+use holdfast_wallet::HistoryVersion;
+use tokio::{task::block_in_place, time::sleep};
+
+use super::{Proofs, unavailable};
+
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How many transactions one query names.
+const AT_ONCE: usize = 500;
+
+#[derive(Default)]
+struct Progress {
+    /// The wallet's history at the end of the last complete round.
+    seen: Option<HistoryVersion>,
+    /// The heights of the blocks that lack a proof, and that no bitcoind has.
+    pruned: BTreeSet<u32>,
+}
+
+impl Proofs {
+    /// Runs until dropped.
+    pub(super) async fn keep_filled(&self, node: &LightningNode) {
+        let outage = Outage::default();
+        let mut progress = Progress::default();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            match self.fill(node, &mut progress).await {
+                Ok(()) => _ = outage.over(),
+                Err(error) if outage.failed() => {
+                    tracing::warn!(%error, "cannot store the proofs of deposits; trying again")
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    async fn fill(&self, node: &LightningNode, progress: &mut Progress) -> Result<(), Error> {
+        if progress.pruned.last().is_some_and(|height| *height >= self.bitcoind.oldest_block()) {
+            // A bitcoind with older blocks has joined.
+            *progress = Progress::default();
+        }
+        let wallet = &node.onchain.wallet;
+        let seen = progress.seen;
+        if seen == Some(block_in_place(|| wallet.history_version())) {
+            return Ok(());
+        }
+        // Memory comes first, because a transaction may move from there to the settled ones meanwhile.
+        let history =
+            block_in_place(|| seen.and_then(|it| wallet.history_since(it)).unwrap_or_else(|| wallet.history()));
+        for page in history.transactions.rchunks(AT_ONCE) {
+            let mined = page.iter().map(|it| MinedAt { txid: it.txid, height: it.height, block_hash: Some(it.block) });
+            let mined = Vec::from_iter(mined);
+            self.fill_page(&mined, &mut progress.pruned).await?;
+        }
+        if seen.is_none() {
+            self.fill_settled(&mut progress.pruned).await?;
+        }
+        progress.seen = Some(history.version);
+        self.state.pruned.send_replace(Some(progress.pruned.clone()));
+        Ok(())
+    }
+
+    async fn fill_settled(&self, pruned: &mut BTreeSet<u32>) -> Result<(), Error> {
+        let mut range =
+            TransactionRange { places: TransactionPlace::between(0, None), oldest_first: false, limit: AT_ONCE };
+        loop {
+            let places = self.reader.settled_places(&range).await?;
+            let mined = places
+                .iter()
+                .filter_map(|it| Some(MinedAt { txid: it.txid(), height: it.height()?, block_hash: None }));
+            let mined = Vec::from_iter(mined);
+            self.fill_page(&mined, pruned).await?;
+            match places.last() {
+                Some(last) if places.len() == AT_ONCE => range.places = *last..=*range.places.end(),
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    async fn fill_page(&self, mined: &[MinedAt], pruned: &mut BTreeSet<u32>) -> Result<(), Error> {
+        let mut blocks = BTreeMap::<_, BTreeSet<_>>::new();
+        for MinedAt { txid, height, block_hash } in self.reader.without_proof(mined).await? {
+            blocks.entry((height, block_hash)).or_default().insert(txid);
+        }
+        for ((height, hash), txids) in blocks.into_iter().rev() {
+            if height < self.bitcoind.oldest_block() {
+                pruned.insert(height);
+                continue;
+            }
+            let hash = match hash {
+                Some(hash) => hash,
+                None => self.bitcoind.block_hash(height).await.map_err(|error| unavailable(height, &error))?,
+            };
+            self.proof(height, hash, txids).await?;
+        }
+        Ok(())
+    }
+}
