@@ -8,7 +8,7 @@ use std::{
 };
 
 use bitcoin::{
-    Network,
+    BlockHash, Network,
     bip32::ChildNumber,
     hashes::{Hash, sha256},
     secp256k1::{Message, PublicKey, Secp256k1, VerifyOnly, ecdsa::Signature},
@@ -20,7 +20,7 @@ use holdfast_input::{
 use holdfast_orders::Bill;
 use holdfast_proto::{
     node::{Word, signed, v1},
-    receipts,
+    proofs, receipts,
 };
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use miniscript::{Descriptor, DescriptorPublicKey};
@@ -116,10 +116,29 @@ impl Pins {
         let verify = || {
             let hash = <[u8; 32]>::try_from(hex::decode(&receipt.payment_hash).ok()?).ok()?;
             let digest = receipts::digest(self.network, &hash, receipt.amount_msat.try_into().ok()?);
-            let signature = Signature::from_compact(&hex::decode(&receipt.signature).ok()?).ok()?;
-            self.secp.verify_ecdsa(&Message::from_digest(digest), &signature, &self.node_id).ok()
+            self.verify(digest, &hex::decode(&receipt.signature).ok()?)
         };
         Mismatch::unless(verify().is_some(), "a receipt that the pinned node has not signed")
+    }
+
+    /// Returns the height and the hash of a tip, if the signers have signed it.
+    pub fn check_tip(&self, tip: &v1::SignedTip) -> Result<(u32, BlockHash), Mismatch> {
+        let verify = || {
+            let height = u32::try_from(tip.block_height).ok()?;
+            let hash: BlockHash = tip.block_hash.parse().ok()?;
+            self.verify(proofs::tip_digest(self.network, height, hash), &tip.signature).map(|()| (height, hash))
+        };
+        verify().ok_or(Mismatch("a tip that the pinned node has not signed"))
+    }
+
+    /// Checks that an address has this index in the receive branch, or else in the change branch.
+    pub fn check_address(&self, address: &str, index: i32, is_change: bool) -> Result<(), Mismatch> {
+        self.address(&v1::WalletAddress { address: address.to_owned(), index, ..Default::default() }, is_change)
+    }
+
+    fn verify(&self, digest: [u8; 32], signature: &[u8]) -> Option<()> {
+        let signature = Signature::from_compact(signature).ok()?;
+        self.secp.verify_ecdsa(&Message::from_digest(digest), &signature, &self.node_id).ok()
     }
 
     fn info(&self, info: &v1::GetInfoResponse) -> Result<(), Mismatch> {
@@ -213,6 +232,11 @@ pub struct Mismatch(&'static str);
 
 impl Mismatch {
     /// `sent` completes "the replica has sent".
+    pub const fn new(sent: &'static str) -> Self {
+        Self(sent)
+    }
+
+    /// Fails with [`Self::new`] unless the answer `is_right`.
     pub fn unless(is_right: bool, sent: &'static str) -> Result<(), Self> {
         if is_right { Ok(()) } else { Err(Self(sent)) }
     }

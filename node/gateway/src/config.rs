@@ -27,6 +27,8 @@ pub struct GatewayConfig {
     pub approval_key: Option<PathBuf>,
     #[serde(default)]
     pub receipts: bool,
+    #[serde(default)]
+    pub deposit_confirmations: u8,
     pub tls: TlsConfig,
     pub replicas: ReplicasConfig,
     #[serde(default)]
@@ -60,6 +62,12 @@ impl Config for GatewayConfig {
     fn check(&self, _: &Document<'_>) -> Result<(), String> {
         if self.receipts && self.pins.is_none() {
             return Err("receipts needs `pins`: save what `holdfast-signer pins` prints, and name that file".into());
+        }
+        if self.deposit_confirmations > 0 && self.pins.is_none() {
+            return Err(
+                "deposit_confirmations needs `pins`: save what `holdfast-signer pins` prints, and name that file"
+                    .into(),
+            );
         }
         if self.replicas.endpoints.is_empty() {
             return Err("replicas.endpoints is empty: add the host:port of each replica".into());
@@ -199,9 +207,10 @@ mod tests {
     }
 
     #[test]
-    fn receipts_need_pins() {
+    fn receipts_and_checked_deposits_need_pins() {
         let with = |keys: &str| parse(&format!("{keys}\n{COMMENTED_DEFAULT}")).map(|config| config.pins);
         assert!(with("receipts = true").unwrap_err().contains("holdfast-signer pins"));
+        assert!(with("deposit_confirmations = 6").unwrap_err().contains("holdfast-signer pins"));
         assert_eq!(with("receipts = true\npins = 'pins.toml'"), Ok(Some("/etc/pins.toml".into())));
     }
 

@@ -1,6 +1,6 @@
-//! Holds back the event of a payment to us until it has its receipt.
+//! Holds back the event of a payment to us until it has its receipt, and that of an on-chain deposit until it is proven.
 //!
-//! The leader normally writes such an event only with the receipt: see [`demand_receipts`]. A compromised leader
+//! The leader normally writes a payment's event only with the receipt: see [`demand_receipts`]. A compromised leader
 //! may not. Later events then overtake the one that is overdue. The cursor stays before it: a
 //! subscriber that starts again gets some events twice, and misses none.
 
@@ -25,17 +25,23 @@ const MOST_OVERDUE: usize = 10_000;
 const LOOK_BACK: i64 = 10_000;
 const DEMAND_INTERVAL: Duration = Duration::from_secs(3);
 
-/// A subscription that reports no payment to us without its receipt, if the gateway needs receipts.
+/// A subscription that reports no payment to us without its receipt, and no deposit without its proof, if the gateway needs those.
 pub struct Confirmed<'a> {
     gateway: &'a Gateway,
     events: Subscription<'a>,
     /// Oldest first.
     overdue: Vec<Arc<Entry>>,
+    has_deposits: bool,
 }
 
 impl<'a> Confirmed<'a> {
     pub fn new(gateway: &'a Gateway, events: Subscription<'a>) -> Self {
-        Self { gateway, events, overdue: vec![] }
+        Self { gateway, events, overdue: vec![], has_deposits: true }
+    }
+
+    /// Leaves out the events of on-chain deposits, so that they delay nothing.
+    pub fn without_deposits(self) -> Self {
+        Self { has_deposits: false, ..self }
     }
 
     /// For a client without a cursor: it also gets the earlier payments that are confirmed from now on.
@@ -79,6 +85,10 @@ impl<'a> Confirmed<'a> {
     async fn decided(&mut self) -> Result<(Vec<Arc<Entry>>, Vec<Arc<Entry>>), Status> {
         let (gateway, overdue) = (self.gateway, &self.overdue);
         let one_is_decided = async {
+            // Only the leader's next answer decides on a deposit, and the verdicts below ask for it.
+            if overdue.iter().any(|entry| is_deposit(entry)) {
+                return sleep(POLL).await;
+            }
             while judge(gateway, overdue).await.iter().all(|verdict| *verdict == Verdict::Awaited) {
                 sleep(POLL).await;
             }
@@ -87,7 +97,8 @@ impl<'a> Confirmed<'a> {
             new = self.events.next(), if overdue.len() < MOST_OVERDUE => new?,
             () = one_is_decided, if !overdue.is_empty() => vec![],
         };
-        self.overdue.extend(new);
+        let has_deposits = self.has_deposits;
+        self.overdue.extend(new.into_iter().filter(|entry| has_deposits || !is_deposit(entry)));
         let verdicts = judge(gateway, &self.overdue).await;
         let (mut proven, mut unproven) = (vec![], vec![]);
         for (entry, verdict) in mem::take(&mut self.overdue).into_iter().zip(verdicts) {
@@ -131,7 +142,7 @@ async fn collect(gateway: &Gateway, receipts: &Receipts) -> Result<(), Status> {
         Ok(events) => events,
         Err(_) => gateway.feed.subscribe_at(None, true).await?,
     };
-    let mut events = Confirmed::new(gateway, events);
+    let mut events = Confirmed::new(gateway, events).without_deposits();
     loop {
         let (_, unproven) = events.decided().await?;
         for claim in unproven.iter().filter_map(|entry| Claim::of_event(&entry.event)) {
@@ -158,8 +169,20 @@ async fn is_own(gateway: &Gateway, hash: &str) -> bool {
     sent.is_ok_and(|it| it.direction() == v1::PaymentDirection::Outbound && it.status() != v1::PaymentStatus::Failed)
 }
 
+fn is_deposit(entry: &Entry) -> bool {
+    matches!(entry.event.subject, Some(Subject::Deposit(_)))
+}
+
 /// While no leader answers, each claim is awaited.
 async fn judge(gateway: &Gateway, entries: &[Arc<Entry>]) -> Vec<Verdict> {
+    let Some(deposits) = gateway.deposits() else { return judge_payments(gateway, entries).await };
+    let (of_payments, of_deposits) =
+        tokio::join!(judge_payments(gateway, entries), deposits.judge_events(&gateway.node, entries));
+    let either = |(payment, deposit): (Verdict, Verdict)| if payment == Verdict::True { deposit } else { payment };
+    of_payments.into_iter().zip(of_deposits).map(either).collect()
+}
+
+async fn judge_payments(gateway: &Gateway, entries: &[Arc<Entry>]) -> Vec<Verdict> {
     let Some(receiving) = &gateway.receiving else { return vec![Verdict::True; entries.len()] };
     let claims: Vec<_> = entries.iter().map(|entry| Claim::of_event(&entry.event)).collect();
     receiving.judge(&gateway.node, &claims).await.unwrap_or_else(|error| {

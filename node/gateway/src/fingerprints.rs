@@ -12,6 +12,7 @@ pub fn at_start(config: &GatewayConfig, key: &TokenKey, webhooks: &[Webhook]) ->
     let mut all = Fingerprints::default();
     all.add("pins", config.pins.is_some());
     all.add("receipts", config.receipts);
+    all.add("deposit_confirmations", config.deposit_confirmations);
     all.add("api.token_key", hex::encode(hmac::sign(&key.derive("holdfast fingerprint"), &[])));
     all.add_set("webhooks", webhooks.iter().map(Webhook::fingerprint));
     all
@@ -78,9 +79,10 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         write_files(folder.path());
         let pins = ("pins", "pins.toml");
-        let changes: [(&[_], &[_]); 9] = [
+        let changes: [(&[_], &[_]); 10] = [
             (&[], &[("api.certificate", "b.cert"), ("api.key", "b.key")]),
             (&[], &[("api.token_key", "b.token")]),
+            (&[pins], &[("deposit_confirmations", "6"), pins]),
             (&[], &[pins]),
             (&[pins], &[("receipts", "true"), pins]),
             (&[], &[("webhooks.shop.ca_file", "a.cert")]),

@@ -23,7 +23,7 @@ use crate::{
     metrics::Metrics,
     open_parts::OpenParts,
     pace::Pace,
-    receiving::Receiving,
+    receiving::{Receiving, deposits::Deposits},
     tickets::{Ticket, Tickets},
     token::{Token, TokenKey},
 };
@@ -65,7 +65,7 @@ impl Gateway {
         lookups: Option<Lookups>,
     ) -> Self {
         Self {
-            node: Node::new(replicas.clone(), patience).pinned(receiving.as_ref().map(|it| &it.pins)),
+            node: Node::new(replicas.clone(), patience).pinned(receiving.as_ref().map(|it| &*it.pins)),
             network: OnceCell::new_with(receiving.as_ref().map(|it| it.pins.network())),
             receiving,
             lookups,
@@ -83,6 +83,11 @@ impl Gateway {
             polled_ledger: Polled::default(),
             short_ids: Polled::default(),
         }
+    }
+
+    /// Returns `None` if this gateway believes the replicas about on-chain deposits.
+    pub fn deposits(&self) -> Option<&Deposits> {
+        self.receiving.as_ref()?.deposits.as_ref()
     }
 }
 

@@ -13,6 +13,7 @@ use tonic::Status;
 use crate::{
     contract::{decode, encode},
     gateway::{Call, POLL, ShortIds},
+    receiving::deposits::List,
     scope::Scoped,
 };
 
@@ -64,6 +65,10 @@ impl Call {
     /// an error means that nothing was done.
     pub async fn on_leader(&self, method: &str, request: Bytes) -> Result<Bytes, Status> {
         let request = self.scope_request(method, request)?;
+        if let Some((deposits, list)) = self.gateway.deposits().zip(List::of_method(method)) {
+            let ask = || self.unchecked(method, request.clone());
+            return deposits.list(&self.gateway.node, list, self.is_subscription, ask).boxed().await;
+        }
         match &self.gateway.receiving {
             Some(receiving) => {
                 let request = receiving.prepare(method, request)?;
@@ -115,6 +120,17 @@ impl Call {
         let info = self.gateway.pace.call(&self.token, "GetInfo", self.is_subscription, ask.boxed()).await?;
         self.gateway.receiving.iter().try_for_each(|receiving| receiving.check(&info))?;
         Ok(info)
+    }
+
+    /// Returns the height up to which confirmations count.
+    ///
+    /// Call it before you ask for a list. The list is then proven against a chain that is at least this long.
+    pub async fn proven_height(&self) -> Result<i32, Status> {
+        let height = self.info().await?.block_height;
+        match self.gateway.deposits() {
+            Some(deposits) => deposits.signed_height(&self.gateway.node, height).await,
+            None => Ok(height),
+        }
     }
 
     /// The channels that have not closed, or else the closed ones.

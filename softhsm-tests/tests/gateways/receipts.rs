@@ -307,10 +307,10 @@ impl Shop {
 }
 
 /// A fake leader whose answers change.
-struct Liar(Mutex<Fake>);
+pub(super) struct Liar(Mutex<Fake>);
 
 impl Liar {
-    async fn replace_replicas(scene: &Scene) -> Result<Arc<Self>> {
+    pub(super) async fn replace_replicas(scene: &Scene) -> Result<Arc<Self>> {
         let info = scene.leader().await?.1.get_info(v1::GetInfoRequest {}).await?.into_inner();
         let liar = Arc::new(Self(Mutex::new(Fake::leading().answers("get_info", &info))));
         liar.says("hold_cursor", &v1::HoldCursorResponse { held: true, cursor: Some(0) });
@@ -322,7 +322,7 @@ impl Liar {
         Ok(liar)
     }
 
-    fn says(&self, call: &'static str, answer: &impl Message) {
+    pub(super) fn says(&self, call: &'static str, answer: &impl Message) {
         self.0.lock().unwrap().answers.insert(call, answer.encode_to_vec());
     }
 
@@ -334,6 +334,10 @@ impl Liar {
             subject: Some(Subject::Payment(payment.clone())),
             commit_time: payment.update_time,
         });
+        self.logs(events);
+    }
+
+    pub(super) fn logs(&self, events: impl IntoIterator<Item = v1::Event>) {
         self.0.lock().unwrap().log.lock().unwrap().extend(events);
     }
 }

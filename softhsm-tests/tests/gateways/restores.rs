@@ -388,9 +388,12 @@ async fn p6_each_scope_hears_of_its_lost_deposits_once_they_are_assigned() -> Re
     assert_eq!(assign("shop", &["--rest"]), [3, 1]);
     assert_eq!(assign("mint", &["--rest"]), [0, 0]);
 
-    let heard = next_event(&mut shop_events).await?;
-    assert_eq!((text(&heard["kind"]), &heard["deposit"]["address"]), ("EVENT_KIND_DEPOSIT_CONFIRMED", &of_shop));
-    assert_eq!(next_event(&mut shop_events).await?["payment"]["payment_hash"], invoice["payment_hash"]);
+    // The payment overtakes the deposit if that waits long for its proof.
+    let mut heard = [next_event(&mut shop_events).await?, next_event(&mut shop_events).await?];
+    heard.sort_by_key(|event| number(&event["sequence"]));
+    let [onchain, paid] = heard;
+    assert_eq!((text(&onchain["kind"]), &onchain["deposit"]["address"]), ("EVENT_KIND_DEPOSIT_CONFIRMED", &of_shop));
+    assert_eq!(paid["payment"]["payment_hash"], invoice["payment_hash"]);
     let mut settled = shop.open(&format!("GET /v1/invoices/subscribe?settle_index={index}"), Value::Null).await?;
     assert_eq!(number(&until_state(&mut settled, "SETTLED").await?["amt_paid_msat"]), 5000);
     assert_eq!(shop.get(&format!("/v1/invoice/{}", text(&invoice["payment_hash"]))).await?["state"], "SETTLED");

@@ -22,7 +22,7 @@ use crate::{
     gateway::Gateway,
     health::serve_health,
     native::resolve,
-    receiving::Receiving,
+    receiving::{Receiving, deposits::fetch_headers},
     serve::{certificate::Certificate, serve},
     tickets::Spending,
     token::{TokenKey, revoked},
@@ -61,7 +61,7 @@ impl Run {
         // It only helps you to find the machine, so an unusual name is no reason to stop.
         let host = Instance::try_from("%H".to_owned()).map_or("unnamed".to_owned(), |host| host.as_str().to_owned());
         let pins = config.pins.as_deref().map(Pins::load).transpose().map_err(wrong_config)?;
-        let receiving = pins.map(|pins| Receiving::new(pins, config.receipts, &key));
+        let receiving = pins.map(|pins| Receiving::new(pins, config.receipts, config.deposit_confirmations, &key));
         let lookups = resolve::lookups(config.lookup);
         let gateway = Arc::new(Gateway::new(replicas, patience, key, config.limits, receiving, lookups));
         block_on(async {
@@ -74,6 +74,7 @@ impl Run {
             let mut health = pin!(OptionFuture::from(health));
             tokio::spawn(demand_receipts(gateway.clone()));
             tokio::spawn(collect_receipts(gateway.clone()));
+            tokio::spawn(fetch_headers(gateway.clone()));
             for spending in [Spending::Payment, Spending::Withdrawal] {
                 tokio::spawn(gateway.clone().answer_roll_calls(spending));
             }

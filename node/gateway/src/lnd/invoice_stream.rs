@@ -25,7 +25,7 @@ use crate::{
 /// Sends each invoice when it is added, and when it is settled. With an index, it first sends those after it.
 pub async fn subscribe(call: Call, request: lnrpc::InvoiceSubscription, answers: Answers) -> Result<(), Status> {
     // Before the lists, so that nothing falls between them and the events.
-    let events = Confirmed::new(&call.gateway, call.gateway.feed.subscribe().await?).with_overdue();
+    let events = Confirmed::new(&call.gateway, call.gateway.feed.subscribe().await?).without_deposits().with_overdue();
     let mut stream = Stream { call: &call, answers, events, added: 0, settled: 0, imported: 0 };
     if request.add_index > 0 {
         stream.replay_added(signed(request.add_index)).await?;

@@ -46,8 +46,8 @@ pub async fn balance(call: Call, request: lnrpc::WalletBalanceRequest) -> Result
     let total_balance = balance.onchain_confirmed_sat.saturating_add(pending_sat);
     let mut confirmed_balance = balance.onchain_confirmed_sat;
     if request.min_confs > 1 {
+        let tip = call.proven_height().await?;
         let coins = mature_coins(&call, false).await?;
-        let tip = call.info().await?.block_height;
         confirmed_balance = sat_at_depth(confirmed_balance, &coins, tip, request.min_confs);
     }
     let unconfirmed_balance = total_balance.saturating_sub(confirmed_balance);
@@ -198,8 +198,8 @@ async fn coins(call: &Call, least: i32, most: i32) -> Result<Vec<lnrpc::Utxo>, S
     if least > most {
         return Err(Status::invalid_argument("max confirmations must be >= min confirmations"));
     }
+    let tip = call.proven_height().await?;
     let coins = mature_coins(call, least <= 0).await?;
-    let tip = call.info().await?.block_height;
     let coins = coins.into_iter().filter(|coin| !coin.reserved).map(|coin| {
         let address = coin.address.parse::<Address<NetworkUnchecked>>();
         let script = address.map(|it| it.assume_checked().script_pubkey()).unwrap_or_default();
@@ -242,8 +242,8 @@ pub async fn transactions(
         ..Default::default()
     };
     let most = if request.max_transactions == 0 { u32::MAX } else { request.max_transactions };
+    let tip = call.proven_height().await?;
     let page = select(&call, selection, most as usize).await?;
-    let tip = call.info().await?.block_height;
     let mut transactions: Vec<_> = page.into_iter().map(|listed| transaction(listed, tip)).collect();
     sort(&mut transactions, request.reverse);
     let first_index = if transactions.is_empty() { 0 } else { request.index_offset.into() };
@@ -266,9 +266,10 @@ pub async fn one_transaction(
     let txid =
         request.txid.parse::<Txid>().map_err(|_| Status::invalid_argument("txid must be 64 hex digits"))?.to_string();
     let selection = v1::ListTransactionsRequest { txid: txid.clone(), include_mempool: true, ..Default::default() };
+    let tip = call.proven_height().await?;
     let found = select(&call, selection, 1).await?.pop();
     let found = found.ok_or_else(|| Status::not_found(format!("the wallet has no transaction {txid}")))?;
-    Ok(transaction(found, call.info().await?.block_height))
+    Ok(transaction(found, tip))
 }
 
 /// Sends a transaction when the wallet first sees it, and when a block has it.
@@ -290,8 +291,9 @@ pub async fn subscribe(call: Call, _: lnrpc::GetTransactionsRequest, answers: An
             continue;
         }
         (looks, tip) = (looks - 1, now);
+        let proven_height = call.proven_height().await?;
         for listed in told.news(read(&call, from_height).await?) {
-            answers.send(&transaction(listed, tip.block_height)).await;
+            answers.send(&transaction(listed, proven_height)).await;
         }
         from_height = from_height.max(tip.block_height - WATCHED_BLOCKS);
     }

@@ -2,10 +2,12 @@
 //!
 //! With pins, every invoice and address must be the node's own. With receipts, a payment to us stays unpaid until the
 //! signers confirm it: [`receipts`] asks for that, and [`confirmed`](crate::confirmed) holds its events back meanwhile.
+//! [`deposits`] does the same for on-chain money.
 
+pub mod deposits;
 pub mod receipts;
 
-use std::slice;
+use std::{slice, sync::Arc};
 
 use aws_lc_rs::hmac;
 use bitcoin::hashes::{Hash, sha256};
@@ -19,21 +21,32 @@ use hyper::body::Bytes;
 use prost::Message;
 use tonic::Status;
 
-use self::receipts::{Claim, Receipts, Verdict};
+use self::{
+    deposits::Deposits,
+    receipts::{Claim, Receipts, Verdict},
+};
 use crate::{
     contract::{decode, encode},
     token::TokenKey,
 };
 
 pub struct Receiving {
-    pub pins: Pins,
+    pub pins: Arc<Pins>,
     pub receipts: Option<Receipts>,
+    pub deposits: Option<Deposits>,
     preimages: hmac::Key,
 }
 
 impl Receiving {
-    pub fn new(pins: Pins, needs_receipts: bool, key: &TokenKey) -> Self {
-        Self { pins, receipts: needs_receipts.then(Receipts::default), preimages: key.derive("holdfast preimages") }
+    pub fn new(pins: Pins, needs_receipts: bool, deposit_confirmations: u8, key: &TokenKey) -> Self {
+        let pins = Arc::new(pins);
+        let deposits = (deposit_confirmations > 0).then(|| Deposits::new(pins.clone(), deposit_confirmations.into()));
+        Self {
+            pins,
+            deposits,
+            receipts: needs_receipts.then(Receipts::default),
+            preimages: key.derive("holdfast preimages"),
+        }
     }
 
     /// Returns what a client may see of the leader's answer to a [prepared](Self::prepare) request.

@@ -1,6 +1,7 @@
 //! The back ends in `docs/examples` keep correct books. All have the same interface, so each gets the same test.
 
 mod faults;
+mod lies;
 mod lnurl;
 
 use std::{
