@@ -70,6 +70,9 @@ pub struct Description {
     /// Whether the node has had gateways with receipts since it was set up.
     #[serde(skip)]
     pub began_with_receipts: bool,
+    /// Whether the node has stored proofs of its deposits since it was set up.
+    #[serde(skip)]
+    pub proves_deposits: bool,
 }
 
 #[derive(Debug, Deserialize)]

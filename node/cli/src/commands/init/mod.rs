@@ -54,6 +54,8 @@ const WRITES_LIMITS: &str = "authority/writes-limits";
 /// Exists if the node has had gateways from its start, which then demand receipts. On any other node, that would make paid
 /// invoices look open, because the signers remember a payment only for 15 days.
 const RECEIPTS: &str = "authority/receipts";
+/// Exists if the node has had proofs of its deposits from its start. An older node may lack some, which would stall its lists.
+const PROVES_DEPOSITS: &str = "authority/proves-deposits";
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -132,6 +134,10 @@ impl Init {
             if is_new { !description.gateways.names().is_empty() } else { out.join(RECEIPTS).exists() };
         if description.began_with_receipts {
             records.push((RECEIPTS.to_owned(), String::new()));
+        }
+        description.proves_deposits = is_new || out.join(PROVES_DEPOSITS).exists();
+        if description.proves_deposits {
+            records.push((PROVES_DEPOSITS.to_owned(), String::new()));
         }
         description.writes_limits = is_new || description.version == Some(2) || out.join(WRITES_LIMITS).exists();
         if description.writes_limits {

@@ -13,6 +13,8 @@ use super::{
 
 pub const MAX_DAILY_LOSS_SAT: i64 = 25_000_000;
 pub const CHANNEL_PLACES: i64 = 32;
+/// The node's default for `wallet.deposit_confirmations`.
+const DEPOSIT_CONFIRMATIONS: i64 = 6;
 /// A new node's `daily_repayments_sat` is this many times its first bound. If it followed a later one, a signer would
 /// not start under an approval policy whose quorum has raised only the bound.
 pub const REPAID_BOUNDS: u64 = 4;
@@ -39,6 +41,9 @@ impl Description {
                 if program == "gateway" && self.began_with_receipts {
                     keys.insert("receipts".into(), true.into());
                 }
+                if program == "gateway" && self.proves_deposits {
+                    keys.insert("deposit_confirmations".into(), self.deposit_confirmations().into());
+                }
                 keys
             }
             _ => Table::new(),
@@ -49,6 +54,16 @@ impl Description {
     pub fn bound_sat(&self) -> u64 {
         let at = |host: &String| find(&self.own(host, "signer"), "rules.max_daily_loss_sat").and_then(whole_number);
         self.signers.iter().filter_map(at).min().unwrap_or(MAX_DAILY_LOSS_SAT.unsigned_abs())
+    }
+
+    /// Returns the most confirmations that a replica wants of a deposit.
+    fn deposit_confirmations(&self) -> i64 {
+        let mut most = None;
+        for host in self.replicas.names() {
+            let given = find(&self.own(host, "node"), "wallet.deposit_confirmations").and_then(whole_number);
+            most = most.max(given.and_then(|it| i64::try_from(it).ok()).or(Some(DEPOSIT_CONFIRMATIONS)));
+        }
+        most.unwrap_or(DEPOSIT_CONFIRMATIONS)
     }
 
     fn signer_protections(&self) -> Table {

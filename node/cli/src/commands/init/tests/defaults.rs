@@ -10,7 +10,7 @@ const GATEWAYS: &str = "gateways = ['localhost']";
 fn without_roles(description: &str) -> TempDir {
     let folder = tempfile::tempdir().unwrap();
     init(&folder, description).unwrap();
-    for record in [HAS_ROLES, RECEIPTS, WRITES_LIMITS] {
+    for record in [HAS_ROLES, PROVES_DEPOSITS, RECEIPTS, WRITES_LIMITS] {
         disk::remove(&folder.path().join("out").join(record)).unwrap();
     }
     folder
@@ -41,6 +41,19 @@ fn the_version_makes_no_difference_and_a_rollback_keeps_the_safe_values() {
     let folder = tempfile::tempdir().unwrap();
     run(&folder, "--network regtest --bitcoind-cookie /cookie").unwrap();
     assert!(read(&folder, DESCRIPTION).contains("\nversion = 2\n") && EXAMPLE.contains("\nversion = 2\n"));
+}
+
+#[test]
+fn only_a_new_node_checks_deposits_by_itself_even_if_its_gateway_comes_later() {
+    let depth = |folder: &TempDir, more: &str| {
+        init(folder, &format!("version = 2\n{GATEWAYS}\n{more}\n{ONE_MACHINE}")).unwrap();
+        settings(folder, "localhost/gateway.toml")["deposit_confirmations"].as_i64()
+    };
+    let new = tempfile::tempdir().unwrap();
+    init(&new, ONE_MACHINE).unwrap();
+    assert_eq!(["", "node.wallet.deposit_confirmations = 9"].map(|more| depth(&new, more)), [Some(6), Some(9)]);
+    let existing = without_roles(&format!("{GATEWAYS}\n{ONE_MACHINE}"));
+    assert_eq!(["", "gateway.deposit_confirmations = 6"].map(|more| depth(&existing, more)), [None, Some(6)]);
 }
 
 #[test]
