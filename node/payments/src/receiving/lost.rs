@@ -22,7 +22,7 @@ const CLAIMS: &str = "lost-claims";
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
 const PAGE: u32 = 1000;
 /// Other held payments have deadlines, so their timeout waits only this long for the signers.
-const PATIENCE: Duration = Duration::from_secs(5);
+const SIGNER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Whether a lookup's row, or its absence, is the last word on what lost commits have claimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,7 +111,7 @@ impl Receiving {
         if self.restore.loss_accepted_ms().is_none() {
             return possible;
         }
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + SIGNER_TIMEOUT;
         for hash in self.holds.due(height) {
             if !self.is_in_working_channel(hash)
                 && !matches!(timeout_at(deadline, self.find_lost_deposit(hash)).await, Ok(Ok(LostClaim::Decided)))

@@ -68,8 +68,8 @@ impl Receiving {
     /// Waits briefly for the row of a payment that was just claimed. Its payer may have the preimage already, and a shop
     /// that hears of that should not find the invoice open.
     pub async fn row_is_current(&self, hash: &[u8; 32]) {
-        const PATIENCE: Duration = Duration::from_millis(500);
-        let _ = timeout(PATIENCE, self.arrivals.end_is_durable(hash)).await;
+        const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+        let _ = timeout(LOOKUP_TIMEOUT, self.arrivals.end_is_durable(hash)).await;
     }
 
     /// Waits briefly until the signers can give receipts for these claimed payments.

@@ -32,7 +32,7 @@ use crate::expiry;
 /// How long the call waits for LDK to report a claim that is already committed.
 const CLAIMED_WITHIN: Duration = Duration::from_secs(30);
 /// How often to look for hold invoices that are due.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const CORRECTED_WITHIN: Duration = Duration::from_secs(10);
 
@@ -148,7 +148,7 @@ impl Receiving {
     /// Cancels held payments that were not settled in time, and payments whose payee sent no invoice or whose caller has
     /// gone, and lets invoices expire. Runs until dropped.
     pub async fn cancel_overdue(self: Arc<Self>) {
-        let mut look = interval(LOOK);
+        let mut look = interval(POLL_INTERVAL);
         look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             look.tick().await;
