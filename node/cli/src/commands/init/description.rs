@@ -67,7 +67,7 @@ pub struct Description {
     /// Whether `init` writes the limits that the description leaves out. Otherwise, the signer chooses them.
     #[serde(skip)]
     pub writes_limits: bool,
-    /// Whether the node has had gateways with receipts since it was set up.
+    /// Whether the node was set up with receipts, so that its gateways demand them.
     #[serde(skip)]
     pub began_with_receipts: bool,
     /// Whether the node has stored proofs of its deposits since it was set up.

@@ -51,8 +51,8 @@ const HAS_ROLES: &str = "authority/has-roles";
 /// Exists if `init` has written the signers' limits from the start. Any other node gets the signer's defaults, which keep its
 /// fee limits whole, and exempt the channels that it has.
 const WRITES_LIMITS: &str = "authority/writes-limits";
-/// Exists if the node has had gateways from its start, which then demand receipts. On any other node, that would make paid
-/// invoices look open, because the signers remember a payment only for 15 days.
+/// Exists if the node's gateways demand receipts by default, as those of every new node do. On an adopted or older node, that
+/// would make paid invoices look open, because the signers remember a payment only for 15 days.
 const RECEIPTS: &str = "authority/receipts";
 /// Exists if the node has had proofs of its deposits from its start. An older node may lack some, which would stall its lists.
 const PROVES_DEPOSITS: &str = "authority/proves-deposits";
@@ -130,8 +130,7 @@ impl Init {
         if is_new && let Some(choice) = description.open_choice() {
             return Err(Failure::new(Exit::Config, choice));
         }
-        description.began_with_receipts =
-            if is_new { !description.gateways.names().is_empty() } else { out.join(RECEIPTS).exists() };
+        description.began_with_receipts = is_new || out.join(RECEIPTS).exists();
         if description.began_with_receipts {
             records.push((RECEIPTS.to_owned(), String::new()));
         }
