@@ -9,7 +9,7 @@
 use std::{collections::HashSet, ops::Range};
 
 use bitcoin::{Transaction, Txid, hashes::Hash};
-use lightning::types::payment::PaymentHash;
+use lightning::{ln::chan_utils::HTLCOutputInCommitment, types::payment::PaymentHash};
 
 use crate::{
     FIRST_COMMITMENT,
@@ -30,6 +30,8 @@ pub struct Commitments<'a> {
     unrevoked: [&'a [u8]; 2],
     /// The txids of our previous and our current commitment. The first may be empty.
     ours: [&'a [u8]; 2],
+    /// The rest of the monitor, from our current commitment on.
+    our_current: Scanner<'a>,
     /// Three lists that follow each other, each with its count.
     entries: Range<usize>,
     confirmed: Range<usize>,
@@ -81,11 +83,23 @@ impl<'a> Commitments<'a> {
         let confirmed = list(&[Bytes(HASH_AND_NUMBER)])?;
         let hashes = list(&[Bytes(HASH_AND_NUMBER)])?;
         let previous = if rest.read::<bool>()? { our_txid(rest)? } else { &[] };
+        let our_current = *rest;
         let ours = [previous, our_txid(rest)?];
         let signed = FIRST_COMMITMENT + 1 - u48(rest.take(6)?);
         // The number of our commitment.
         rest.take(6)?;
-        Some(Self { monitor, obscuring_factor, signed, revoked, unrevoked, ours, entries, confirmed, hashes })
+        Some(Self {
+            monitor,
+            obscuring_factor,
+            signed,
+            revoked,
+            unrevoked,
+            ours,
+            our_current,
+            entries,
+            confirmed,
+            hashes,
+        })
     }
 
     /// How many commitments the peer has revoked.
@@ -102,12 +116,28 @@ impl<'a> Commitments<'a> {
         self.entries().any(|entry| entry.txid() == txid.as_byte_array())
     }
 
+    /// Whether this is the txid of our current or our previous commitment.
+    pub(crate) fn is_ours(&self, txid: Txid) -> bool {
+        self.ours.contains(&&txid[..])
+    }
+
+    /// The hashes of the incoming HTLCs in our current commitment, dust included.
+    pub fn incoming_hashes(&self) -> Option<Vec<[u8; 32]>> {
+        let mut ours = self.our_current;
+        let htlcs = ours.sized()?.record(OUR_HTLCS)?.all(|rest| {
+            let htlc: HTLCOutputInCommitment = rest.read()?;
+            // Its signature and its source.
+            rest.skip(&[Optional, Optional]).map(|()| htlc)
+        })?;
+        Some(htlcs.iter().filter(|htlc| !htlc.offered).map(|htlc| htlc.payment_hash.0).collect())
+    }
+
     /// Takes a transaction that spends the channel's funding. Returns its number if a trim may have taken its entry.
     pub fn lacks(&self, tx: &Transaction) -> Option<u64> {
         let number = self.number(tx)?;
         let txid = tx.compute_txid();
         let may_be_trimmed = number < self.revoked && (self.entries().count() as u64) < self.signed;
-        let is_known = self.has_entry(txid) || self.ours.contains(&&txid[..]);
+        let is_known = self.has_entry(txid) || self.is_ours(txid);
         (may_be_trimmed && !is_known).then_some(number)
     }
 
@@ -274,6 +304,8 @@ fn u48(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
 }
 
+/// The type of the TLV record that lists the HTLCs of one of our commitments.
+const OUR_HTLCS: u64 = 14;
 /// The bytes of a list's count.
 const COUNT: usize = 8;
 /// A payment hash or a txid, and a commitment number.

@@ -1,5 +1,8 @@
 //! A channel monitor, as `write_chanmon_internal` and `OnchainTxHandler::write` encode it.
 
+use std::collections::BTreeMap;
+
+use bitcoin::{Script as ScriptCode, Transaction, TxIn, Txid};
 use lightning::util::ser::CollectionLength;
 
 use crate::{
@@ -35,6 +38,46 @@ impl<'a> EncodedMonitor<'a> {
         self.stream.record(MONITOR_FUNDING_SEEN).and_then(|mut seen| seen.read::<bool>()) == Some(true)
     }
 
+    /// Whether the funding's final spend is none of the commitments that the monitor knows: a cooperative close, or a
+    /// commitment that is newer than the monitor.
+    pub fn has_unknown_close(&self) -> bool {
+        let close = self.stream.record(MONITOR_FINAL_CLOSE).and_then(|mut txid| txid.read::<Txid>());
+        close.is_some_and(|txid| !self.commitments.is_ours(txid) && !self.commitments.has_entry(txid))
+    }
+
+    /// The incoming HTLCs that the peer has timed out with six confirmations. The monitor keeps only the spending
+    /// transactions, so each HTLC is named as in its script: by the RIPEMD-160 of its payment hash.
+    pub fn timed_out_incoming(&self) -> Option<Vec<[u8; 20]>> {
+        let mut timed_out = BTreeMap::new();
+        for resolved in self.stream.record(MONITOR_RESOLVED_HTLCS)?.all(Scanner::sized)? {
+            let vout: u32 = resolved.record(0)?.read()?;
+            let Some(mut spender) = resolved.record(3) else { continue };
+            let spender: Transaction = spender.read()?;
+            let inputs = spender.input.iter().filter(|input| input.previous_output.vout == vout);
+            timed_out.extend(inputs.filter_map(|input| Some((input.previous_output, self.timed_out_by(input)?))));
+        }
+        Some(timed_out.into_values().collect())
+    }
+
+    /// Returns the hash in the HTLC's script, if the peer times an HTLC out with this input (BOLT 3).
+    fn timed_out_by(&self, input: &TxIn) -> Option<[u8; 20]> {
+        let commitment = input.previous_output.txid;
+        // The peer spends our commitment with one signature, and its own with an HTLC transaction.
+        let is_peers = match input.witness.len() {
+            3 => self.commitments.is_ours(commitment),
+            5 => self.commitments.has_entry(commitment),
+            _ => false,
+        };
+        // Anything but a preimage selects the timeout, so the item need not be empty.
+        if !is_peers || input.witness.second_to_last()?.len() == 32 {
+            return None;
+        }
+        let instructions = ScriptCode::from_bytes(input.witness.last()?).instructions();
+        let mut hashes = instructions.filter_map(|it| <[u8; 20]>::try_from(it.ok()?.push_bytes()?.as_bytes()).ok());
+        // The first is that of the revocation key.
+        hashes.nth(1)
+    }
+
     /// A splice has entries of its own, until it replaces the funding.
     pub(crate) fn has_pending_splice(&self) -> bool {
         self.stream.record(MONITOR_PENDING_FUNDING).is_some()
@@ -57,6 +100,8 @@ impl Preimage {
 }
 
 // Types of TLV records.
+const MONITOR_FINAL_CLOSE: u64 = 1;
+const MONITOR_RESOLVED_HTLCS: u64 = 3;
 const MONITOR_PREIMAGES: u64 = 25;
 pub(crate) const MONITOR_PENDING_FUNDING: u64 = 32;
 const MONITOR_FUNDING_SEEN: u64 = 37;
@@ -90,7 +135,10 @@ mod tests {
             let Some(monitor) = EncodedMonitor::parse(bytes) else { return };
             monitor.commitments.offered_htlcs();
             monitor.commitments.forwarded_htlcs();
+            monitor.commitments.incoming_hashes();
             monitor.has_seen_funding();
+            monitor.has_unknown_close();
+            monitor.timed_out_incoming();
             assert!(monitor.commitments.htlc_hashes().all(|hash| hash.len() == 32));
             monitor.commitments.trim();
         };
