@@ -7,7 +7,8 @@ BEGIN
     RETURN jsonb_strip_nulls(jsonb_build_object(
         'payment_id', encode(p.payment_id, 'hex'), 'payment_hash', encode(p.payment_hash, 'hex'),
         'direction', p.direction, 'kind', p.kind, 'status', p.status, 'amount_msat', p.amount_msat,
-        'fee_msat', p.fee_msat, 'preimage', encode(p.preimage, 'hex'), 'failure', p.failure, 'label', p.label,
+        'fee_msat', p.fee_msat, 'failure', p.failure, 'label', p.label,
+        'preimage', CASE WHEN p.direction = 'outbound' OR p.status = 'succeeded' THEN encode(p.preimage, 'hex') END,
         'payer_note', p.payer_note, 'cancel_height', p.cancel_height, 'sequence', p.sequence,
         'settle_sequence', p.settle_sequence,
         'created_ms', (extract(epoch FROM p.created_at) * 1000)::bigint,
@@ -26,7 +27,6 @@ BEGIN
         END IF;
         -- A payment without an invoice can be created as succeeded. Its first event must not say so yet.
         NEW.status := 'pending';
-        NEW.preimage := NULL;
     END IF;
     IF TG_OP = 'INSERT' THEN
         INSERT INTO holdfast.events (topic, event, subject) VALUES ('payment', 'created', holdfast.payment_subject(NEW));

@@ -47,7 +47,8 @@ BEGIN
     END IF;
 
     -- What succeeded is final. Nor does a payment of another kind, such as a keysend by somebody who knows the
-    -- preimage, touch the row of an invoice of ours.
+    -- preimage, touch the row of an invoice of ours. A claimed payment that its payer has timed out is final too: a leader
+    -- of 0.9 takes LDK's repeated report of the claim for a success.
     INSERT INTO holdfast.payments AS p
         (payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure, invoice, offer,
          label, metadata, payer_note, cancel_height, sealed_preimage)
@@ -71,6 +72,7 @@ BEGIN
         failure = CASE EXCLUDED.status WHEN 'failed' THEN COALESCE(EXCLUDED.failure, p.failure) END,
         updated_at = now()
     WHERE p.status <> 'succeeded' AND (p.direction = 'outbound' OR p.kind = EXCLUDED.kind)
+        AND (p.direction = 'outbound' OR p.preimage IS NULL OR p.failure IS DISTINCT FROM 'timeout')
         AND (p.status <> EXCLUDED.status OR p.failure IS DISTINCT FROM COALESCE(EXCLUDED.failure, p.failure)
             OR (p.payment_hash, p.amount_msat, p.fee_msat, p.preimage, p.invoice, p.offer, p.label, p.metadata,
             p.payer_note, p.cancel_height) IS DISTINCT FROM

@@ -6,7 +6,7 @@
 CREATE OR REPLACE VIEW holdfast_public.payments AS
 SELECT p.sequence, encode(p.payment_hash, 'hex') AS payment_hash, p.direction, p.kind,
        CASE p.status WHEN 'accepted' THEN 'held' ELSE p.status END AS status, p.amount_msat, p.fee_msat,
-       encode(p.preimage, 'hex') AS preimage, p.failure,
+       CASE WHEN p.direction = 'outbound' OR p.status = 'succeeded' THEN encode(p.preimage, 'hex') END AS preimage, p.failure,
        CASE WHEN p.kind <> 'refund' OR p.status = 'succeeded' THEN p.invoice END AS invoice, p.created_at, p.updated_at,
        encode(p.payment_id, 'hex') AS payment_id,
        CASE WHEN p.kind <> 'refund' OR p.status = 'succeeded' THEN p.offer END AS offer,
@@ -18,7 +18,7 @@ COMMENT ON COLUMN holdfast_public.payments.payment_hash IS
     'The payment hash, in hex. Null until the payee of an offer has sent its invoice.';
 COMMENT ON COLUMN holdfast_public.payments.direction IS '`inbound` or `outbound`.';
 COMMENT ON COLUMN holdfast_public.payments.kind IS '`bolt11`, `keysend`, `offer` or `refund`.';
-COMMENT ON COLUMN holdfast_public.payments.status IS '`pending`, `held` (a hold invoice was paid, and waits to be settled or cancelled), `succeeded` or `failed`; `succeeded` is final.';
+COMMENT ON COLUMN holdfast_public.payments.status IS '`pending`, `held` (a hold invoice was paid, and waits to be settled or cancelled), `succeeded` or `failed`; `succeeded` is final. An inbound payment succeeds once its payer cannot take it back.';
 COMMENT ON COLUMN holdfast_public.payments.amount_msat IS
     'The amount for the payee, in millisatoshi. Null while it is unknown.';
 COMMENT ON COLUMN holdfast_public.payments.fee_msat IS 'Routing fee that we paid on top, in millisatoshi; null unless an outbound payment succeeded.';
@@ -165,9 +165,12 @@ COMMENT ON COLUMN holdfast_public.peers.added_at IS 'When it was added.';
 CREATE OR REPLACE VIEW holdfast_public.payment_parts AS
 SELECT t.sequence, encode(t.payment_id, 'hex') AS payment_id, t.direction, t.outcome, t.channel, t.hops, t.amount_msat,
        t.fee_msat, t.held_ms, t.failure, t.failed_channel, t.at AS ended_at
-FROM holdfast.payment_parts t;
+FROM holdfast.payment_parts t
+-- The ledger books an inbound part at its claim, while its payer can still take it back.
+WHERE NOT EXISTS (SELECT FROM holdfast.payments p
+    WHERE t.direction = 'inbound' AND p.payment_id = t.payment_id AND p.direction = 'inbound' AND p.status <> 'succeeded');
 COMMENT ON VIEW holdfast_public.payment_parts IS
-    'One row for each HTLC of a payment that has succeeded or failed, including attempts that were retried.';
+    'One row for each HTLC of a payment that has succeeded or failed, including attempts that were retried. Inbound parts appear when their payment succeeds.';
 COMMENT ON COLUMN holdfast_public.payment_parts.sequence IS 'Order in which they ended, with gaps.';
 COMMENT ON COLUMN holdfast_public.payment_parts.payment_id IS 'The payment''s id, as in `payments`.';
 COMMENT ON COLUMN holdfast_public.payment_parts.direction IS '`inbound` or `outbound`.';

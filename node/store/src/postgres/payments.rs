@@ -127,7 +127,7 @@ impl PgReader {
     /// The preimages of those payments to us that the node has claimed.
     pub async fn claimed_preimages(&self, payment_hashes: &[[u8; 32]]) -> Result<Vec<Vec<u8>>, ReadError> {
         const SQL: &str = "SELECT preimage FROM holdfast.payments
-            WHERE payment_id = ANY($1) AND direction = $2 AND status = 'succeeded' AND preimage IS NOT NULL";
+            WHERE payment_id = ANY($1) AND direction = $2 AND status <> 'failed' AND preimage IS NOT NULL";
         let asked: Vec<&[u8]> = payment_hashes.iter().map(<[u8; 32]>::as_slice).collect();
         self.lookup(SQL, &[&asked, &direction_name(Direction::Inbound)], |row| Ok(row.try_get(0)?)).await
     }

@@ -473,3 +473,44 @@ async fn concurrent_lookups_share_a_statement_and_each_gets_its_own_answer() {
 
     assert_eq!(ids(["a", "b", "\0", "a", "b"]).await, [one, two, None, one, two]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_claimed_payment_shows_no_success_and_its_timeout_is_final() {
+    use PaymentStatus::{Failed, Pending, Succeeded};
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (reader, admin) = (PgReader::new(server.config()), server.admin().await);
+    let claimed = |status| PaymentChange { preimage: Some([9; 32]), ..payment(1, Direction::Inbound, status) };
+    let part = PaymentPart {
+        part_id: [6; 32],
+        payment_id: [1; 32],
+        direction: Direction::Inbound,
+        failure: None,
+        channel: None,
+        hops: Vec::new(),
+        amount_msat: 1000,
+        fee_msat: 0,
+        held_ms: None,
+        failed_channel: None,
+    };
+    store.commit(&batch(vec![Effect::Payment(claimed(Pending)), Effect::PaymentPart(part)])).await.unwrap();
+    assert_eq!(reader.claimed_preimages(&[[1; 32]]).await.unwrap(), [[9; 32]], "the watchtower needs it");
+
+    let timed_out = PaymentChange { failure: Some("timeout".into()), ..payment(1, Direction::Inbound, Failed) };
+    // A leader of 0.9 writes the second after a rollback.
+    for change in [timed_out, claimed(Succeeded)] {
+        store.commit(&batch(vec![Effect::Payment(change)])).await.unwrap();
+    }
+    for (sql, expected) in [
+        ("SELECT concat(status, preimage) FROM holdfast_public.payments", "failed"),
+        ("SELECT count(*)::text FROM holdfast_public.payment_parts", "0"),
+        ("SELECT kind FROM holdfast_public.ledger", "received"),
+        (
+            "SELECT string_agg(concat(event, subject ->> 'preimage'), ' ' ORDER BY sequence) FROM holdfast.events
+            WHERE topic = 'payment'",
+            "created failed",
+        ),
+    ] {
+        assert_eq!(admin.query_one(sql, &[]).await.unwrap().get::<_, String>(0), expected, "{sql}");
+    }
+}
