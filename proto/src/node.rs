@@ -26,6 +26,9 @@ pub const PEER_UNREACHABLE: &str = "peer-unreachable";
 /// The rule that refuses a submitted call which may be older than an answer that it is not paid.
 pub const LATE: &str = "late";
 
+/// What is unavailable if `SettleInvoice` has claimed a payment that its payer can still take back.
+pub const NOT_COLLECTED: &str = "the payment is claimed, but its peer or the chain has yet to confirm that: call again";
+
 /// Why `SendCoins` refuses a request that has neither `amount_sat` nor `send_all`.
 pub const AMOUNT_MISSING: &str = "is missing: give the amount, or set send_all to send everything";
 

@@ -87,7 +87,7 @@ redacted! {
         payment_id, payment_hash, direction, kind, status, failure_reason, obstacle, advice, amount_msat, fee_msat,
         label, cancel_height,
         create_time, update_time, sequence, parts, settle_sequence, expired, arrival_height, deadline_height,
-        awaits_receipt, idempotency_key;
+        awaits_receipt, idempotency_key, preimage_released;
         preimage, invoice, offer, refund, metadata, payer_note, custom_records
     }
 }

@@ -37,9 +37,11 @@ use holdfast_local::{
     Builder, Counterparty, Deployment, Outcome, Probe,
     books::{Balances, Summary},
     load::{Load, Sent, all_directions},
+    operator::Client,
     programs::Programs,
 };
 use holdfast_proto::node::v1;
+use ldk_node::lightning_invoice::Bolt11Invoice;
 use tokio::{sync::mpsc, time::timeout};
 
 pub use holdfast_local::add_to_configuration;
@@ -158,12 +160,41 @@ impl Scene {
         self.settle(from, &invoice.invoice).await
     }
 
-    /// `from` pays an invoice, and the payment succeeds.
+    /// `from` pays an invoice, and the payment succeeds. If the invoice is ours, it has succeeded at our node too.
     pub async fn settle(&self, from: &Counterparty, invoice: &str) -> Result<()> {
         let hash = from.pay(invoice).await?;
         match self.explain(from.outcome(hash, PROMPT).await)? {
-            Outcome::Succeeded { .. } => Ok(()),
-            Outcome::Failed { reason } => self.explain(Err(anyhow!("{}'s payment failed: {reason}", from.name()))),
+            Outcome::Succeeded { .. } => {}
+            Outcome::Failed { reason } => {
+                return self.explain(Err(anyhow!("{}'s payment failed: {reason}", from.name())));
+            }
+        }
+        let invoice: Bolt11Invoice = invoice.parse().map_err(|error| anyhow!("not an invoice: {error:?}"))?;
+        if invoice.get_payee_pub_key() != self.node_id().await? {
+            return Ok(());
+        }
+        let direction = v1::PaymentDirection::Inbound.into();
+        let request = v1::GetPaymentRequest { payment_id: hash.to_string(), direction, ..Default::default() };
+        let is_collected = async || {
+            let ask = async |mut client: Client| client.get_payment(request.clone()).await;
+            let payment = self.operator().ask("a payment to us", PROMPT, ask).await?;
+            Ok(Probe::when(payment.status() == v1::PaymentStatus::Succeeded, (), || format!("{payment:?}")))
+        };
+        self.wait_for("our node to collect a payment", PROMPT, is_collected).await
+    }
+
+    /// Settles a hold invoice, and waits only until the claim is committed. `SettleInvoice` would also wait for the payer,
+    /// which may be away. `preimage` is empty if our node knows it.
+    pub async fn claim_held(&self, payment_hash: &str, preimage: &str) -> Result<()> {
+        let (_, mut client) = self.leader().await?;
+        let request = v1::SettleInvoiceRequest { payment_hash: payment_hash.into(), preimage: preimage.into() };
+        let is_claimed = async || {
+            let payment = self.payments().await?.into_iter().find(|it| it.payment_hash == payment_hash);
+            Ok(Probe::when(payment.as_ref().is_some_and(|it| it.preimage_released), (), || format!("{payment:?}")))
+        };
+        tokio::select! {
+            answer = client.settle_invoice(request) => answer.map(drop).context("settling a hold invoice"),
+            claimed = self.wait_for("the claim of a held payment", PROMPT, is_claimed) => claimed,
         }
     }
 

@@ -79,6 +79,10 @@ impl Node {
                     let endpoint = leader.endpoint.clone();
                     let cause = Cause::Replica { problem: Problem::of_call(status.clone(), &endpoint), endpoint };
                     match Error::from(status.clone()) {
+                        // The leader has waited already, and the peer may be away for hours.
+                        Error::Unavailable { what, .. } if what == node::NOT_COLLECTED => {
+                            return Err(Failure { cause, may_be_done: true });
+                        }
                         // A retry may succeed, at another replica or at this one.
                         Error::Unavailable { .. } | Error::StaleTerm { .. } => {}
                         Error::Internal(_) => return Err(Failure { cause, may_be_done: true }),

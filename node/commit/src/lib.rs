@@ -14,6 +14,7 @@ pub mod encode;
 pub mod events;
 mod fold;
 pub mod held_messages;
+mod incoming;
 mod interval;
 pub mod kv;
 mod linger;

@@ -126,6 +126,7 @@ impl BufferedPersister {
     pub fn archive(&self, channel_id: ChannelId) {
         self.stored.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
         self.turns.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
+        self.queue.incoming.forget(channel_id);
         for write in self.queue.close_records().forget(channel_id) {
             self.queue.kv(write);
         }
@@ -312,6 +313,7 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         let (is_revocation, has_claims) = (is_revocation(&bytes), has_claims(&bytes));
         // The monitor has applied such an update, but with an error, so the whole monitor is stored instead.
         let is_refused = changes_commitments(&bytes) && !is_open(monitor);
+        let may_end_deposit = !is_refused && self.queue.incoming.updated(channel_id, &asks);
         let (is_due, is_folded) = (self.is_whole_due(stored), !is_refused && self.is_folded(stored));
         let write = if (is_refused || is_due && !is_folded) && self.has_room() {
             self.whole(monitor)
@@ -324,8 +326,8 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
             let mut pending = self.queue.pending();
             pending.monitors.push(write);
             pending.revocations.push((channel_id, update.update_id));
-        } else if has_claims {
-            // LDK is about to report that a payment has succeeded. One commit should carry both.
+        } else if has_claims || may_end_deposit {
+            // The next pass over LDK's events finds that a payment has succeeded. One commit should carry both.
             let mut pending = self.queue.pending();
             pending.add_monitor(write, ack, asks);
             pending.awaits_events = true;

@@ -21,6 +21,7 @@ use tracing::Span;
 use super::{
     close_records::{CloseRecordError, CloseRecords},
     close_watch::MissedEvents,
+    incoming::IncomingHtlcs,
     linger::Linger,
     penalties::LeastPenalties,
     unrevoked::UnrevokedHtlcs,
@@ -51,6 +52,7 @@ pub struct CommitQueue {
     followed: Mutex<Option<Span>>,
     /// The commit loop sets it, unless the channels' keys are in this process.
     pub(super) signer: OnceLock<Arc<Steps>>,
+    pub incoming: IncomingHtlcs,
     pub unrevoked: UnrevokedHtlcs,
     pub update_counts: UpdateCounts,
     pub used_ids: UsedIds,
@@ -131,6 +133,7 @@ impl Default for CommitQueue {
             acknowledged: watch::Sender::new(0),
             followed: Mutex::default(),
             signer: OnceLock::new(),
+            incoming: IncomingHtlcs::default(),
             unrevoked: UnrevokedHtlcs::default(),
             update_counts: UpdateCounts::default(),
             used_ids: UsedIds::default(),

@@ -10,6 +10,8 @@ use bitcoin::OutPoint;
 use holdfast_signer_client::Ask;
 use tokio::{sync::watch, time::timeout};
 
+use super::incoming::incoming_hashes;
+
 /// A gateway asks one question at a time, so a silent peer must not hold up the others for long.
 const PATIENCE: Duration = Duration::from_millis(250);
 
@@ -35,8 +37,7 @@ impl UnrevokedHtlcs {
             let Ask::Revocation(new) = ask else { continue };
             let commitment = new.transaction.trust();
             let Some(funding) = commitment.built_transaction().transaction.input.first() else { continue };
-            let incoming = commitment.nondust_htlcs().iter().chain(&new.trimmed).filter(|htlc| !htlc.offered);
-            let hashes: Vec<_> = incoming.map(|htlc| htlc.payment_hash.0).collect();
+            let hashes = incoming_hashes(new);
             self.0.send_if_modified(|all| match hashes.is_empty() {
                 true => all.remove(&funding.previous_output).is_some(),
                 false => all.insert(funding.previous_output, hashes).is_some(),

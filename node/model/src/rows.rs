@@ -79,6 +79,13 @@ pub struct PaymentRow {
     pub heights: Option<[u32; 2]>,
 }
 
+impl PaymentRow {
+    /// Whether the node has claimed this payment to us, although it has not succeeded. Its payer can still take it back, or has.
+    pub fn is_uncollected(&self) -> bool {
+        self.direction == Direction::Inbound && self.status != PaymentStatus::Succeeded && self.preimage.is_some()
+    }
+}
+
 /// The order of a list of payments, and where it begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PaymentOrder {

@@ -29,7 +29,12 @@ use super::{
     imported::ImportedHashes,
     offer_gate::KnownOffers,
     offers::Offers,
-    receiving::{Receiving, arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds},
+    receiving::{
+        Receiving,
+        arrivals::Arrivals,
+        claims::{ClaimParts, Claims},
+        holds::Holds,
+    },
     sending::{
         Sending,
         accepted::{Accepted, RecordError},
@@ -89,7 +94,15 @@ impl Payments {
             metrics,
         } = parts;
         let arrivals = Arc::new(Arrivals::load(records, queue.clone()));
-        let fresh_claims = Arc::new(FreshClaims::default());
+        let claims = Arc::new(Claims::load(ClaimParts {
+            queue: queue.clone(),
+            kv: kv.clone(),
+            monitors: closed.monitors.clone(),
+            restore: restore.clone(),
+            outcomes: outcomes.clone(),
+            arrivals: arrivals.clone(),
+            holds: holds.clone(),
+        }));
         let probe_results = Arc::new(ProbeResults::default());
         let ended = Arc::new(EndedPayments::default());
         let accepted = Arc::new(Accepted {
@@ -111,11 +124,10 @@ impl Payments {
             queue: queue.clone(),
             keys: keys.clone(),
             router: router.clone(),
-            outcomes: outcomes.clone(),
             arrivals: arrivals.clone(),
             closed: closed.clone(),
             forwards: forwards.clone(),
-            fresh_claims: fresh_claims.clone(),
+            claims: claims.clone(),
             holds: holds.clone(),
             offers: known_offers.clone(),
             probe_results: probe_results.clone(),
@@ -141,7 +153,7 @@ impl Payments {
             offers: known_offers.clone(),
             arrivals,
             expiry: Expiry::load(kv.clone()),
-            fresh_claims,
+            claims,
             holds: holds.clone(),
             beginning: Default::default(),
             backlog: Default::default(),

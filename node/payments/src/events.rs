@@ -11,11 +11,7 @@ use holdfast_proto::{
     node::default_max_fee_msat,
     signer::v1::{Payment, PaymentNote, approve_request::What},
 };
-use holdfast_requests::{
-    calls::outcomes::{Outcomes, inbound_id},
-    clock::unix_now,
-    metrics::NodeMetrics,
-};
+use holdfast_requests::{clock::unix_now, metrics::NodeMetrics};
 use holdfast_routing::Report;
 use holdfast_signer_client::RemoteKeys;
 use lightning::{
@@ -31,7 +27,7 @@ use lightning::{
 use super::{
     forwarding::{closed::ClosedChannels, forwards::Forwards},
     offer_gate::KnownOffers,
-    receiving::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds},
+    receiving::{arrivals::Arrivals, claims::Claims, holds::Holds},
     records::{self, EndedPart, inbound},
     sending::{
         accepted::Accepted,
@@ -48,11 +44,10 @@ pub struct PaymentEvents {
     pub queue: Arc<CommitQueue>,
     pub keys: Arc<RemoteKeys>,
     pub router: Arc<Router>,
-    pub outcomes: Arc<Outcomes>,
     pub arrivals: Arc<Arrivals>,
     pub closed: Arc<ClosedChannels>,
     pub forwards: Arc<Forwards>,
-    pub fresh_claims: Arc<FreshClaims>,
+    pub claims: Arc<Claims>,
     pub holds: Arc<Holds>,
     pub offers: Arc<KnownOffers>,
     pub probe_results: Arc<ProbeResults>,
@@ -68,21 +63,19 @@ impl PaymentEvents {
                 self.arrivals.add(locked, payment_hash.0, event, self.manager.current_best_block().height);
             }
             Event::PaymentClaimed { payment_hash, purpose, amount_msat, htlcs, payment_id, .. } => {
-                if self.fresh_claims.take(&payment_hash) {
+                let success = PaymentChange {
+                    amount_msat: Some(amount_msat),
+                    preimage: purpose.preimage().map(|preimage| preimage.0),
+                    ..inbound(payment_hash, &purpose, PaymentStatus::Succeeded)
+                };
+                if self.claims.reported(locked, success, &htlcs) {
                     tracing::info!(%payment_hash, amount_msat, "received a payment");
                     self.metrics.received(amount_msat);
                 }
-                self.arrivals.end(locked, payment_hash.0);
-                let preimage = self.holds.claimed(payment_hash.0).or(purpose.preimage());
-                self.queue.effect_soon(Effect::Payment(PaymentChange {
-                    amount_msat: Some(amount_msat),
-                    preimage: preimage.map(|preimage| preimage.0),
-                    ..inbound(payment_hash, &purpose, PaymentStatus::Succeeded)
-                }));
+                // The ledger books the parts now. If the payer takes one back, its channel's close books that as lost.
                 for part in records::inbound_parts(payment_hash, payment_id, &htlcs) {
                     self.queue.effect_soon(Effect::PaymentPart(part));
                 }
-                self.outcomes.notify(locked, &inbound_id(payment_hash.0), &self.queue);
             }
 
             Event::InvoiceReceived { payment_id, invoice, context, .. } => {

@@ -7,7 +7,7 @@
 //! If a clock was ahead, that time must go back. The invoices that exist by then keep the later one.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::BTreeSet,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
@@ -62,6 +62,11 @@ impl Expired {
         holdfast_model::ExpiredInvoices { through_s: self.through_s, earlier: self.reversals.clone() }
     }
 
+    #[cfg(test)]
+    pub(crate) fn through(through_s: u64) -> Self {
+        Self { through_s, ..Self::default() }
+    }
+
     /// An unreadable record only delays expiries until the leader replaces it.
     fn parse(record: impl Fn(&str) -> Option<Vec<u8>>) -> Self {
         let [through_s, reversals, spared] = [KEY, REVERSALS, SPARED].map(|key| {
@@ -91,8 +96,6 @@ struct State {
     expired: Expired,
     /// When this leader's invoices expire.
     due_s: BTreeSet<u64>,
-    /// The expiries of invoices that are being claimed. Their rows do not show that yet.
-    claimed_s: HashMap<[u8; 32], u64>,
 }
 
 impl Expiry {
@@ -141,15 +144,9 @@ impl Expiry {
         }
     }
 
-    pub fn claims(&self, _: &CommitLock<'_>, hash: [u8; 32], expires_s: u64) {
-        self.state().claimed_s.insert(hash, expires_s);
-    }
-
-    /// Moves the time on, but not past an invoice for which `is_being_claimed` is still true.
-    pub fn advance(&self, _: &CommitLock<'_>, now_s: u64, is_being_claimed: impl Fn(&[u8; 32]) -> bool) {
+    /// Moves the time on to `through_s`. Each earlier claim is in its invoice's row no later than that is committed.
+    pub fn advance(&self, _: &CommitLock<'_>, through_s: u64) {
         let mut state = self.state();
-        state.claimed_s.retain(|hash, _| is_being_claimed(hash));
-        let through_s = state.claimed_s.values().map(|expires_s| expires_s.saturating_sub(1)).fold(now_s, u64::min);
         let before_s = state.expired.through_s;
         let is_due = state.due_s.first().is_some_and(|due_s| *due_s <= through_s) && through_s > before_s;
         if is_due || through_s >= before_s.saturating_add(AT_LEAST_EVERY_S) {
@@ -170,8 +167,11 @@ pub fn expires_s(invoice: &SignedRawBolt11Invoice) -> u64 {
     invoice.data.timestamp.as_unix_timestamp().saturating_add(lifetime_s)
 }
 
-/// When the BOLT 11 invoice of a row expires, if it has one.
+/// When the BOLT 11 invoice of a row expires. `None` if it has none, or if the node has claimed its payment.
 pub(crate) fn of_row(row: &PaymentRow) -> Option<u64> {
+    if row.is_uncollected() {
+        return None;
+    }
     // `Bolt11Invoice` would verify the signature again.
     row.invoice.as_ref()?.parse::<SignedRawBolt11Invoice>().ok().as_ref().map(expires_s)
 }
@@ -185,24 +185,12 @@ mod tests {
     }
 
     #[test]
-    fn an_invoice_that_is_being_claimed_does_not_expire() {
-        let locked = &CommitLock::for_test();
-        let kv = Arc::new(BufferedKv::new(Arc::default(), []));
-        let expiry = Expiry::load(kv.clone());
-        expiry.claims(locked, [1; 32], 1000);
-        expiry.advance(locked, 2000, |_| true);
-        assert_eq!(stored_s(&kv), 999);
-        expiry.advance(locked, 2000, |_| false);
-        assert_eq!(stored_s(&kv), 2000);
-    }
-
-    #[test]
     fn a_leader_with_a_slow_clock_keeps_invoices_expired_but_a_wrong_time_does_not_last() {
         let locked = &CommitLock::for_test();
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
-        Expiry::load(kv.clone()).advance(locked, 2000, |_| false);
+        Expiry::load(kv.clone()).advance(locked, 2000);
         let next = Expiry::load(kv.clone());
-        next.advance(locked, 1990, |_| false);
+        next.advance(locked, 1990);
         assert!(next.has_expired(locked, 1, 2000, 1990) && !next.has_expired(locked, 1, 2001, 1990));
         assert!(!next.is_ahead(1990) && next.is_ahead(1000));
         next.go_back(locked, 1000, 7);
@@ -215,14 +203,14 @@ mod tests {
         let kv = Arc::new(BufferedKv::new(Arc::default(), []));
         let expiry = Expiry::load(kv.clone());
         for (wrong_s, newest) in [(9000, 7), (5000, 9)] {
-            expiry.advance(locked, wrong_s, |_| false);
+            expiry.advance(locked, wrong_s);
             expiry.go_back(locked, 1000, newest);
         }
         let next = Expiry::load(kv.clone());
         let rows = [(7, 9000), (7, 9001), (9, 5000), (9, 5001), (10, 1001)];
         assert_eq!(rows.map(|(row, at)| next.has_expired(locked, row, at, 1000)), [true, false, true, false, false]);
         assert_eq!((kv.names(NAMESPACE)[0].as_str(), stored_s(&kv)), (KEY, 1000), "as earlier releases read it");
-        next.advance(locked, 9000, |_| false);
+        next.advance(locked, 9000);
         assert_eq!(Expiry::load(kv).state().expired.reversals.len(), 0);
     }
 }

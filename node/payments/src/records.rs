@@ -208,6 +208,11 @@ pub fn payment_message(mut row: PaymentRow) -> v1::Payment {
     if row.kind == PaymentKind::Refund && row.status != PaymentStatus::Succeeded {
         (row.offer, row.invoice) = (None, None);
     }
+    // The preimage is the proof of payment.
+    let preimage_released = row.is_uncollected();
+    if preimage_released {
+        (row.preimage, row.cancel_height) = (None, None);
+    }
     let direction = match row.direction {
         Direction::Inbound => v1::PaymentDirection::Inbound,
         Direction::Outbound => v1::PaymentDirection::Outbound,
@@ -263,6 +268,7 @@ pub fn payment_message(mut row: PaymentRow) -> v1::Payment {
         arrival_height: row.heights.map(|[arrival, _]| count(arrival)),
         deadline_height: row.heights.map(|[_, deadline]| count(deadline)),
         idempotency_key: String::new(),
+        preimage_released,
     }
 }
 
@@ -302,13 +308,14 @@ pub fn invoice_message(row: PaymentRow, expired: &expiry::Expired) -> Result<v1:
     if row.invoice.is_none() {
         return Ok(invoice_without_text(row));
     }
+    let can_expire = !row.is_uncollected();
     let text = row.invoice.unwrap_or_default();
     // `Bolt11Invoice` would verify the signature again.
     let invoice = SignedRawBolt11Invoice::from_str(&text)
         .map_err(|e| Error::Internal(format!("a stored invoice does not parse: {e}")))?;
     let expires_s = expiry::expires_s(&invoice);
     let state = match row.status {
-        PaymentStatus::Pending if expired.covers(row.sequence, expires_s) => v1::InvoiceState::Expired,
+        PaymentStatus::Pending if can_expire && expired.covers(row.sequence, expires_s) => v1::InvoiceState::Expired,
         PaymentStatus::Pending => v1::InvoiceState::Open,
         PaymentStatus::Held => v1::InvoiceState::Held,
         PaymentStatus::Succeeded => v1::InvoiceState::Paid,
@@ -427,12 +434,16 @@ pub fn offer_message(row: OfferRow) -> v1::Offer {
 mod tests {
     use std::collections::BTreeSet;
 
-    use bitcoin::secp256k1::PublicKey;
+    use bitcoin::secp256k1::{PublicKey, Secp256k1, SecretKey};
     use lightning::{
         ln::types::ChannelId,
         routing::router::RouteHop,
-        types::features::{ChannelFeatures, NodeFeatures},
+        types::{
+            features::{ChannelFeatures, NodeFeatures},
+            payment::PaymentSecret,
+        },
     };
+    use lightning_invoice::{Currency, InvoiceBuilder};
 
     use super::*;
 
@@ -453,10 +464,8 @@ mod tests {
         inbound_parts(HASH, Some(PaymentId([payment; 32])), htlcs).into_iter().map(|part| part.part_id).collect()
     }
 
-    /// After a restore from a backup, somebody may pay an invoice that is newer than the backup.
-    #[test]
-    fn an_invoice_that_the_database_lost_is_listed_with_what_its_payment_tells() {
-        let row = PaymentRow {
+    fn paid_row() -> PaymentRow {
+        PaymentRow {
             payment_id: HASH.0,
             payment_hash: Some(HASH.0),
             direction: Direction::Inbound,
@@ -481,7 +490,35 @@ mod tests {
             sealed_preimage: None,
             custom_records: Default::default(),
             heights: None,
-        };
+        }
+    }
+
+    #[test]
+    fn a_claimed_invoice_is_unpaid_and_never_expires() {
+        let key = SecretKey::from_slice(&[1; 32]).unwrap();
+        let invoice = InvoiceBuilder::new(Currency::Regtest)
+            .description(String::new())
+            .payment_hash(sha256::Hash::from_byte_array(HASH.0))
+            .payment_secret(PaymentSecret([2; 32]))
+            .duration_since_epoch(Duration::from_secs(1_700_000_000))
+            .min_final_cltv_expiry_delta(144)
+            .build_signed(|message| Secp256k1::new().sign_ecdsa_recoverable(message, &key));
+        let invoice = Some(invoice.unwrap().to_string());
+        let open = PaymentRow { status: PaymentStatus::Pending, invoice, ..paid_row() };
+        let claimed = PaymentRow { preimage: Some([3; 32]), ..open.clone() };
+        let expired = expiry::Expired::through(1_800_000_000);
+
+        let states = [&open, &claimed].map(|row| invoice_message(row.clone(), &expired).unwrap().state());
+        assert_eq!(states, [v1::InvoiceState::Expired, v1::InvoiceState::Open]);
+        let [open, claimed] = [open, claimed].map(|row| current_payment_message(row, &expired));
+        assert!(open.expired && !open.preimage_released, "{open:?}");
+        assert!(!claimed.expired && claimed.preimage_released && claimed.preimage.is_empty(), "{claimed:?}");
+    }
+
+    /// After a restore from a backup, somebody may pay an invoice that is newer than the backup.
+    #[test]
+    fn an_invoice_that_the_database_lost_is_listed_with_what_its_payment_tells() {
+        let row = paid_row();
         let invoice = invoice_message(row.clone(), &Default::default()).unwrap();
         assert_eq!((invoice.state(), invoice.received_msat), (v1::InvoiceState::Paid, Some(5000)));
         assert_eq!((invoice.payment_hash.as_str(), invoice.sequence), (hex::encode(HASH.0).as_str(), 7));

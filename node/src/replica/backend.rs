@@ -225,11 +225,9 @@ impl Backend for Replica {
             node.payments.sending.has_begun(id).await?;
         }
         let mut claim = LostClaim::Decided;
-        if let Some(node) = self.node() {
+        if let Some(node) = self.node().filter(|_| direction != Some(Direction::Outbound)) {
             node.payments.receiving.row_is_current(&id).await;
-            if direction != Some(Direction::Outbound) {
-                claim = node.payments.receiving.find_lost_deposit(id).await?;
-            }
+            claim = node.payments.receiving.find_lost_deposit(id).await?;
         }
         let expired = self.expired(direction).await?;
         let mut row = match direction {
@@ -257,7 +255,8 @@ impl Backend for Replica {
             claim.must_be_decided()?;
         }
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
-        let parts = self.reader.parts(row.payment_id, row.direction).await?;
+        let parts =
+            if row.is_uncollected() { vec![] } else { self.reader.parts(row.payment_id, row.direction).await? };
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
         if let Some(node) = self.node() {
             node.payments.sending.resolve_last_aliases(&mut parts);
@@ -298,6 +297,9 @@ impl Backend for Replica {
         }
         let mut message = |row: holdfast_model::PaymentRow| {
             let mut parts = parts.remove(&(row.payment_id, row.direction == Direction::Inbound)).unwrap_or_default();
+            if row.is_uncollected() {
+                parts.clear();
+            }
             if let Some(node) = self.node().filter(|_| !parts.is_empty()) {
                 node.payments.sending.resolve_last_aliases(&mut parts);
             }

@@ -215,7 +215,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn demand_receipts(&self, _: v1::DemandReceiptsRequest) -> Result<v1::DemandReceiptsResponse, Error> {
-        self.1.demand().await
+        self.1.demand(&self.0).await
     }
 
     async fn get_receipts(&self, request: v1::GetReceiptsRequest) -> Result<v1::GetReceiptsResponse, Error> {

@@ -47,10 +47,13 @@ impl Receipts {
         Self { store: replica.receipts.clone(), term, feed: replica.feed.clone(), demanded_at }
     }
 
-    pub async fn demand(&self) -> Result<v1::DemandReceiptsResponse, Error> {
+    pub async fn demand(&self, node: &LightningNode) -> Result<v1::DemandReceiptsResponse, Error> {
         // The collector wakes first, because the caller may hang up while the database stores the demand.
         self.demanded_at.send_replace(Some(Instant::now()));
-        Ok(v1::DemandReceiptsResponse { overdue_count: self.store.demand_receipts(self.term).await? })
+        let unannounced = self.store.demand_receipts(self.term).await?;
+        // A claimed payment whose peer is away lacks its receipt too.
+        let uncollected = signed(node.payments.receiving.claims.overdue_count() as u64);
+        Ok(v1::DemandReceiptsResponse { overdue_count: unannounced + uncollected })
     }
 
     pub async fn get(

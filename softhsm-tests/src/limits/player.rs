@@ -433,10 +433,7 @@ impl Player<'_> {
         } else if self.our_status(payment).await? == PaymentStatus::Held {
             let (mut client, payment_hash) = (self.scene.leader().await?.1, payment.hash.clone());
             match claims {
-                true => {
-                    let request = v1::SettleInvoiceRequest { payment_hash, preimage: hex::encode(preimage) };
-                    drop(client.settle_invoice(request).await?);
-                }
+                true => self.scene.claim_held(&payment_hash, &hex::encode(preimage)).await?,
                 false => drop(client.cancel_invoice(v1::CancelInvoiceRequest { payment_hash }).await?),
             }
         }
@@ -472,10 +469,13 @@ impl Player<'_> {
         self.scene.wait_for(&format!("the payee to report {}", payment.hash), PROMPT, look).await
     }
 
+    /// A payment counts as succeeded from our claim on, because nobody mines its confirmations while we wait for it.
     async fn our_status(&self, payment: &Payment) -> Result<PaymentStatus> {
         let request = v1::GetPaymentRequest { payment_id: payment.hash.clone(), ..Default::default() };
         let ask = async |mut client: Client| client.get_payment(request.clone()).await;
-        Ok(self.scene.operator().ask("a payment", PROMPT, ask).await?.status())
+        let ours = self.scene.operator().ask("a payment", PROMPT, ask).await?;
+        let is_claimed = ours.preimage_released && ours.status() != PaymentStatus::Failed;
+        Ok(if is_claimed { PaymentStatus::Succeeded } else { ours.status() })
     }
 
     async fn comes_to_rest(&self, judge: &Judge) -> Result<()> {

@@ -153,7 +153,7 @@ impl Round<'_> {
         })
         .await?;
         scene.bob().halt().await?;
-        answer(scene.begin(&["invoice", "settle", "--preimage", &hex::encode(preimage)])?)?;
+        scene.claim_held(&hex::encode(hash), &hex::encode(preimage)).await?;
         Ok(PaymentHash(hash))
     }
 

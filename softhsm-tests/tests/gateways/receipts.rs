@@ -153,7 +153,7 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     scene.bob().pay(text(&made["invoice"])).await?;
     while shop.events.data().await?["event"]["kind"] != "EVENT_KIND_PAYMENT_HELD" {}
     scene.bob().halt().await?;
-    scene.ok(&["invoice", "settle", "--preimage", &preimage]);
+    scene.claim_held(&late, &preimage).await?;
 
     let other = scene.invoice(2_000_000, "on time").await?;
     scene.settle(scene.alice(), &other.invoice).await?;
@@ -163,7 +163,9 @@ async fn p9_a_late_receipt_delays_no_other_deposit_and_no_client_misses_it() -> 
     // While an upgraded node switches to receipts, some of its gateways still lack the setting.
     let trusting = scene.start_gateway("trusting", "receipts = false").await?;
     let without_receipts = Rest::with_role(&trusting, "read", &[])?;
-    assert_eq!(without_receipts.get(&format!("/v1/invoice/{late}")).await?["state"], "OPEN");
+    assert_eq!(shown_as_paid(&without_receipts, &late).await?, [false; 7]);
+    let claimed = without_receipts.get(&format!("/v1/invoice/{late}")).await?;
+    assert!(claimed["state"] == "ACCEPTED" && claimed["preimage_released"] == true, "{claimed}");
     let is_counted = async || Ok(Probe::when(gateway.metric("receipts_overdue").await? == 1.0, (), String::new));
     scene.wait_for("the gateway to count the late receipt", PROMPT, is_counted).await?;
 

@@ -196,7 +196,7 @@ async fn hold_one_htlc_in_each_channel(scene: &Scene, peer: &Counterparty) -> Re
     }
     peer.halt().await?;
     for hash in hashes {
-        scene.ok(&["invoice", "settle", &hash]);
+        scene.claim_held(&hash, "").await?;
     }
     let channels = channels().await?;
     assert!(channels.iter().all(|channel| channel.pending_htlc_count > 0), "{channels:?}");

@@ -166,7 +166,7 @@ impl Load<'_> {
     async fn check_books(&self, before_msat: i64) -> Result<()> {
         let (stage, sent) = (self.stage, self.sent.take());
         let gained_msat = stage.share_msat().await? - before_msat;
-        let (ours, mut expected_msat) = (stage.payments().await?, 0);
+        let (ours, mut expected_msat) = (stage.collected_payments().await?, 0);
         for Sent { lane, invoice, amount_msat, outcome, .. } in &sent {
             let hash = hash(invoice)?;
             let received_msat = match lane {

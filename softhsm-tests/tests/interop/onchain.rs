@@ -52,6 +52,8 @@ async fn force_close(stage: &Stage, closer: Side) -> Result<()> {
     let status = async || Ok(stage.payment(&expiring).await?.status());
     stage.mine_until("our payment to time out", 24, 720, status, |status| *status == PaymentStatus::Failed).await?;
     sweep(stage).await?;
+    let deposit = stage.ended(&incoming).await?;
+    ensure!(deposit.status() == PaymentStatus::Succeeded, "our claim has not collected {deposit:?}");
     // Only the peer's anchor, its balance and the HTLC that it has claimed are not ours.
     let ledger = Ledger::read(stage, &[&commitment], &[], &stage.utxos().await?, since).await?;
     let outputs = ledger.outputs(&commitment);

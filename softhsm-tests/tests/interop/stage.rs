@@ -336,9 +336,7 @@ impl Stage {
     /// Waits until we hold the payment, and takes it.
     pub async fn take(&self, payment_hash: &str) -> Result<()> {
         self.held(payment_hash).await?;
-        let request = v1::SettleInvoiceRequest { payment_hash: payment_hash.into(), ..Default::default() };
-        self.api().await?.settle_invoice(request).await?;
-        Ok(())
+        self.claim_held(payment_hash, "").await
     }
 
     pub async fn held(&self, payment_hash: &str) -> Result<()> {

@@ -146,9 +146,7 @@ async fn receive_from_offline(scene: &Scene, alice: &Counterparty) {
     alice.pay(&invoice.invoice).await.unwrap();
     status(scene, &invoice, PaymentStatus::Held).await.unwrap();
     alice.halt().await.unwrap();
-    let request = v1::SettleInvoiceRequest { payment_hash: invoice.payment_hash.clone(), ..Default::default() };
-    let payment = client.settle_invoice(request).await.unwrap().into_inner();
-    assert_eq!(payment.status(), PaymentStatus::Succeeded, "{payment:?}");
+    scene.claim_held(&invoice.payment_hash, "").await.unwrap();
 }
 
 async fn reorganise(scene: &Scene) -> Result<()> {

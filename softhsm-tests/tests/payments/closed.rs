@@ -40,7 +40,8 @@ async fn the_books_show_what_a_closed_channel_still_brings_in() {
     let refusal = scene.fails(&["invoice", "settle", &held[0]]);
     assert!(refusal.contains("its channel has closed"), "{refusal}");
     assert_eq!(scene.ok(&["invoice", "cancel", &held[0]])["status"], "failed");
-    assert_eq!(scene.ok(&["invoice", "settle", &held[1]])["status"], "succeeded");
+    scene.claim_held(&held[1], "").await.unwrap();
+    assert_eq!(scene.ok(&["invoice", "show", &held[1]])["state"], "held", "no block has our claim yet");
 
     for (settled, forward) in (3..).zip(&forwarded) {
         bob.claim(forward.preimage, forward.amount_sat * 1000).await.unwrap();

@@ -204,8 +204,7 @@ async fn p6_the_watchtower_claims_a_deposit_when_the_days_fees_are_used_up() {
     alice.pay(&invoice.invoice).await.unwrap();
     status(&scene, &invoice, v1::PaymentStatus::Held).await.unwrap();
     alice.halt().await.unwrap();
-    let request = v1::SettleInvoiceRequest { payment_hash: invoice.payment_hash.clone(), ..Default::default() };
-    client.settle_invoice(request).await.unwrap();
+    scene.claim_held(&invoice.payment_hash, "").await.unwrap();
 
     let deposit = output_of(&scene.publish_commitment(alice).await.unwrap(), 150_000);
     scene.mine(6).await.unwrap();

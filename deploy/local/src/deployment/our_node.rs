@@ -61,6 +61,20 @@ impl Deployment {
         }
     }
 
+    /// Like [`Self::payments`], but first waits until each payment that our node has claimed has succeeded or failed. Its
+    /// payer has the preimage a round trip earlier.
+    pub async fn collected_payments(&self) -> Result<Vec<v1::Payment>> {
+        self.wait_for("the claimed payments to be collected", NETWORK, async || {
+            let payments = self.payments().await?;
+            let claimed = payments.iter().find(|it| it.preimage_released && it.status() != PaymentStatus::Failed);
+            Ok(match claimed.map(|payment| format!("{payment:?}")) {
+                Some(seen) => Probe::Waiting(seen),
+                None => Probe::Ready(payments),
+            })
+        })
+        .await
+    }
+
     pub async fn invoice(&self, amount_msat: u64, description: &str) -> Result<v1::Invoice> {
         let ask = async |mut client: Client| {
             let request = v1::CreateInvoiceRequest {

@@ -105,7 +105,7 @@ impl Deployment {
     pub async fn books(&self, before: &Balances, sent: &[Sent]) -> Result<Books> {
         let after = self.balances().await?;
         let mut records: HashMap<_, Vec<_>> = HashMap::new();
-        for record in self.payments().await? {
+        for record in self.collected_payments().await? {
             records.entry((record.payment_hash.clone(), record.direction())).or_default().push(record);
         }
         let booked = |sent: &Sent| {

@@ -325,7 +325,7 @@ pub fn invoice(payment: &v1::Payment, short_ids: &ShortIds) -> lnrpc::Invoice {
         value: terms.num_msat / 1000,
         value_msat: terms.num_msat,
         settled,
-        preimage_released: settled,
+        preimage_released: settled || payment.preimage_released,
         creation_date: terms.timestamp,
         settle_date: if settled { seconds(payment.update_time) } else { 0 },
         payment_request: if is_keysend { String::new() } else { payment.invoice.clone() },

@@ -49,6 +49,7 @@ impl LightningNode {
             followed.in_scope(|| self.manager.process_pending_events(&events.under(locked)));
             self.monitors.process_pending_events(&events.under(locked));
             onion_messenger.process_pending_events(&events.under(locked));
+            self.payments.receiving.claims.follow(locked);
             queue.events_handled();
         });
         if !self.quarantine.holds(&Suspect::All) && self.payments.forwards.process(&self.manager, self.dialer()) {

@@ -116,9 +116,7 @@ impl Invoices {
         }
         let mut rows = self.rows.lock().unwrap();
         let row = rows.entry((payment_id, direction == Direction::Outbound)).or_insert(new);
-        if direction == Direction::Outbound {
-            row.preimage = row.preimage.or(change.preimage);
-        }
+        row.preimage = row.preimage.or(change.preimage);
         row.metadata = change.metadata.clone().or(row.metadata.take());
         // As in Postgres, a success is final. LDK fails the HTLCs of an old channel state even if they were paid since.
         if row.status != status && row.status != PaymentStatus::Succeeded {

@@ -178,7 +178,9 @@ impl Memory {
                 self.invoices.apply(change);
                 let key = (change.payment_id, change.direction == Direction::Outbound);
                 match self.payments.get(&key) {
-                    Some(PaymentStatus::Pending) | None => drop(self.payments.insert(key, change.status)),
+                    Some(PaymentStatus::Pending | PaymentStatus::Held) | None => {
+                        drop(self.payments.insert(key, change.status))
+                    }
                     Some(before) if *before == change.status => {}
                     Some(before) => {
                         let hash = hex::encode(change.payment_id);
@@ -234,9 +236,11 @@ impl Memory {
 
 fn is_understood(batch: &Batch) -> bool {
     let is_read = |write: &MonitorWrite| match write {
-        MonitorWrite::Full { bytes, .. } => {
-            EncodedMonitor::parse(bytes).is_some_and(|read| read.commitments.offered_htlcs().is_some())
-        }
+        MonitorWrite::Full { bytes, .. } => EncodedMonitor::parse(bytes).is_some_and(|read| {
+            read.commitments.offered_htlcs().is_some()
+                && read.commitments.incoming_hashes().is_some()
+                && read.timed_out_incoming().is_some()
+        }),
         MonitorWrite::Update { bytes, .. } => update::is_off_chain(bytes) || !update::changes_commitments(bytes),
         MonitorWrite::Archive { .. } => true,
     };

@@ -9,6 +9,7 @@ mod breaches;
 mod checkpoints;
 mod clocks;
 mod closes;
+mod collection;
 mod commits;
 mod costs;
 mod crossing;

@@ -201,12 +201,21 @@ impl Holds {
         }
     }
 
-    /// Notes that a payment was claimed. Returns the preimage, if it is known here.
+    /// Notes that a claimed payment has succeeded. Returns the preimage, if it is known here.
     pub fn claimed(&self, hash: [u8; 32]) -> Option<PaymentPreimage> {
+        self.end_settling(hash, true)
+    }
+
+    /// Notes that the payer has taken a claimed payment back.
+    pub fn returned(&self, hash: [u8; 32]) {
+        self.end_settling(hash, false);
+    }
+
+    fn end_settling(&self, hash: [u8; 32], settled: bool) -> Option<PaymentPreimage> {
         let mut holds = self.lock();
         let hold = holds.get(&hash).cloned()?;
         let State::Settling { preimage } = hold.state else { return None };
-        self.put(&mut holds, hash, Hold { state: State::Ended { settled: true }, ..hold });
+        self.put(&mut holds, hash, Hold { state: State::Ended { settled }, ..hold });
         Some(PaymentPreimage(preimage))
     }
 

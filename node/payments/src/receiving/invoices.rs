@@ -150,7 +150,7 @@ impl Receiving {
         let payment_hash = payment_hash.0;
         let record = |locked: &CommitLock<'_>, invoice: Bolt11Invoice| {
             // Somebody who knows the preimage may have paid the hash while the signer worked.
-            if watched.is_some_and(|it| it.has_ended() || self.fresh_claims.contains(&PaymentHash(payment_hash))) {
+            if watched.is_some_and(|it| it.has_ended() || self.claims.contains(locked, &payment_hash)) {
                 return Err(exists(payment_hash));
             }
             if self.expiry.is_ahead(since_epoch().as_secs()) {

@@ -95,8 +95,13 @@ impl Receiving {
     pub async fn follow_lost_claims(&self) {
         loop {
             sleep(POLL_INTERVAL).await;
-            let hashes: Vec<_> =
+            let mut hashes: Vec<_> =
                 self.kv.names(CLAIMS).into_iter().filter_map(|it| <[u8; 32]>::from_hex(it).ok()).collect();
+            if self.restore.loss_accepted_ms().is_some() && !self.restore.may_be_behind() {
+                hashes.extend(block_in_place(|| self.claims.in_lost_channels()));
+                hashes.sort_unstable();
+                hashes.dedup();
+            }
             for some in hashes.chunks(SIGNED_AT_ONCE) {
                 if let Err(error) = self.settle_received(some.to_vec()).await {
                     tracing::debug!(%error, "cannot ask the signers about lost claims");
@@ -181,6 +186,7 @@ impl Receiving {
         let turn = self.arrivals.turn().await;
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
         let settle = |locked: &CommitLock<'_>| {
+            self.claims.saw_receipt(locked, hash, amount_msat);
             if !self.has_just_ended(locked, &hash, &turn) {
                 self.settle_lost(locked, hash, row.as_ref(), amount_msat);
             }

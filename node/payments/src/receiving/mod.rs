@@ -3,12 +3,13 @@
 //! May use `forwarding`, and imports nothing from `sending`.
 
 pub(crate) mod arrivals;
-pub(crate) mod fresh_claims;
+pub mod claims;
 pub mod holds;
 mod invoices;
 pub mod lost;
 mod receive;
 mod settle;
+mod timeouts;
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ use holdfast_requests::{
 };
 use holdfast_signer_client::RemoteKeys;
 
-use self::{arrivals::Arrivals, fresh_claims::FreshClaims, holds::Holds};
+use self::{arrivals::Arrivals, claims::Claims, holds::Holds};
 use super::{
     expiry::Expiry,
     forwarding::{closed::ClosedChannels, forwards::Forwards},
@@ -51,7 +52,7 @@ pub struct Receiving {
     pub(crate) offers: Arc<KnownOffers>,
     pub(crate) arrivals: Arc<Arrivals>,
     pub expiry: Expiry,
-    pub(crate) fresh_claims: Arc<FreshClaims>,
+    pub claims: Arc<Claims>,
     pub holds: Arc<Holds>,
     /// The invoices that were asked for with a given hash, and that are not durable yet.
     pub(crate) beginning: Turns,

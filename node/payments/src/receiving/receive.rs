@@ -1,7 +1,7 @@
 //! Claims, holds or refuses the payments that arrive. A hash is paid only once.
 //!
 //! LDK refuses a second payment only while it has the first. After that, the first is known from its claim
-//! ([`FreshClaims`](super::fresh_claims::FreshClaims)), then from its [end](super::arrivals::Arrivals::end), and then for
+//! ([`Claims`](super::claims::Claims)), then from its [end](super::arrivals::Arrivals::end), and then for
 //! ever from its row.
 
 use std::{sync::Arc, time::Duration};
@@ -65,10 +65,11 @@ impl Receiving {
         }
     }
 
-    /// Waits briefly for the row of a payment that was just claimed. Its payer may have the preimage already, and a shop
+    /// Waits briefly for the outcome of a payment that was just claimed. Its payer may have the preimage already, and a shop
     /// that hears of that should not find the invoice open.
     pub async fn row_is_current(&self, hash: &[u8; 32]) {
         const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
+        self.claims.await_decision(hash).await;
         let _ = timeout(LOOKUP_TIMEOUT, self.arrivals.end_is_durable(hash)).await;
     }
 
@@ -206,25 +207,21 @@ impl Receiving {
                 refuse("its hold invoice has ended, it came too late, or it was sent without the invoice");
             }
             (Arrival::NotHeld, Some(preimage)) => {
-                // LDK does not report a preimage that it has not derived. The claim is in the same commit.
-                let chosen = purpose.preimage().is_none().then_some(preimage.0);
-                self.calls.queue().effect(Effect::Payment(PaymentChange { preimage: chosen, heights, ..arrived }));
-                if let Some(expires_s) = expires_s {
-                    self.expiry.claims(locked, payment_hash.0, expires_s);
-                }
-                self.claim(locked, payment_hash.0, preimage);
+                self.claim(locked, PaymentChange { heights, ..arrived }, preimage);
             }
             (Arrival::NotHeld, None) => refuse("its preimage is unknown"),
         }
     }
 
-    /// Whether the hash is paid or cancelled although a row that was read during this turn may not show it.
-    pub(crate) fn has_just_ended(&self, _: &CommitLock<'_>, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
-        self.fresh_claims.contains(&PaymentHash(*hash)) || turn.has_ended(hash)
+    /// Whether the hash is claimed, paid or cancelled although a row that was read during this turn may not show it.
+    pub(crate) fn has_just_ended(&self, locked: &CommitLock<'_>, hash: &[u8; 32], turn: &Turn<'_>) -> bool {
+        self.claims.contains(locked, hash) || turn.has_ended(hash)
     }
 
-    pub(super) fn claim(&self, _: &CommitLock<'_>, payment_hash: [u8; 32], preimage: PaymentPreimage) {
-        self.fresh_claims.add(PaymentHash(payment_hash));
+    /// Claims a payment, and writes `row` in the same commit. The preimage in the row tells every reader of the claim.
+    pub(super) fn claim(&self, locked: &CommitLock<'_>, row: PaymentChange, preimage: PaymentPreimage) {
+        self.claims.add(locked, row.payment_id);
+        self.calls.queue().effect(Effect::Payment(PaymentChange { preimage: Some(preimage.0), ..row }));
         // Custom records are for the operator's software, and some apps use even types. LND accepts those too.
         self.manager.claim_funds_with_known_custom_tlvs(preimage);
     }

@@ -8,7 +8,7 @@ use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatu
 use holdfast_proto::{
     error::Error,
     node::{
-        Word,
+        NOT_COLLECTED, Word,
         v1::{self, FailureReason},
     },
 };
@@ -29,8 +29,8 @@ use tokio::{
 use super::{Receiving, holds::Verdict};
 use crate::expiry;
 
-/// How long the call waits for LDK to report a claim that is already committed.
-const CLAIMED_WITHIN: Duration = Duration::from_secs(30);
+/// How long `SettleInvoice` waits for its claim to be collected. That covers a peer's return after a failover (P10).
+const COLLECTED_WITHIN: Duration = Duration::from_secs(15);
 /// How often to look for hold invoices that are due.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -78,14 +78,16 @@ impl Receiving {
                     return Err(Error::misuse("payment_hash", why));
                 }
                 let height = self.manager.current_best_block().height;
+                let held =
+                    PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Held);
                 match self.holds.settle(payment_hash, preimage, height)? {
-                    Verdict::Claim(Ok(preimage)) => self.claim(locked, payment_hash, preimage),
+                    Verdict::Claim(Ok(preimage)) => self.claim(locked, held, preimage),
                     Verdict::Claim(Err(secret)) => {
                         let preimage = self.manager.get_payment_preimage(PaymentHash(payment_hash), secret);
                         let preimage = preimage.map_err(|e| Error::Internal(format!("a preimage of ours: {e:?}")))?;
                         // Settles again, so that the preimage is stored with the claim.
                         self.holds.settle(payment_hash, Some(preimage), height)?;
-                        self.claim(locked, payment_hash, preimage);
+                        self.claim(locked, held, preimage);
                     }
                     Verdict::Fail | Verdict::Nothing => {}
                 }
@@ -97,9 +99,14 @@ impl Receiving {
         if row.status() == v1::PaymentStatus::Succeeded {
             return Ok(row);
         }
-        Outcomes::wait(over, CLAIMED_WITHIN).await;
+        Outcomes::wait(over, COLLECTED_WITHIN).await;
         self.calls.committed().await?;
-        self.inbound(payment_hash).await
+        let row = self.inbound(payment_hash).await?;
+        match row.status() {
+            v1::PaymentStatus::Succeeded => Ok(row),
+            v1::PaymentStatus::Failed => Err(Error::misuse("payment_hash", "was taken back by its payer")),
+            _ => Err(Error::unavailable(NOT_COLLECTED)),
+        }
     }
 
     pub async fn cancel(&self, request: v1::CancelInvoiceRequest) -> Result<v1::Payment, Error> {
@@ -173,7 +180,7 @@ impl Receiving {
                     self.holds.forget();
                     // Only a repetition shows that lost commits have paid an invoice internally.
                     if !self.quarantine.has_parked_claim() && !self.restore.is_undecided() {
-                        self.expiry.advance(locked, unix_now(), |hash| self.fresh_claims.contains(&PaymentHash(*hash)));
+                        self.expiry.advance(locked, unix_now());
                     }
                 });
             });

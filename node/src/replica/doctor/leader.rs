@@ -42,6 +42,8 @@ pub(super) struct Facts {
     pub stranded_balances: Vec<StrandedBalance>,
     /// The hashes of the payments that only a takeover can fail.
     pub stuck_payments: Vec<String>,
+    /// The hash and the amount in millisatoshi of each payment to us whose payer has taken a part back.
+    pub partly_collected: Vec<([u8; 32], u64)>,
     /// The channels whose monitors the leader could not read, and has archived.
     pub unreadable_monitors: Vec<String>,
     pub gossip_age: Option<Duration>,
@@ -132,6 +134,10 @@ pub(super) fn judge(facts: &Facts) -> Vec<Finding> {
     if !facts.stuck_payments.is_empty() {
         let hashes = facts.stuck_payments.join(", ");
         all.push(STUCK_PAYMENTS.found("payments", format!("pending without an HTLC since a channel closed: {hashes}")));
+    }
+    for (hash, amount_msat) in &facts.partly_collected {
+        let what = format!("the payer has taken back a part of the {amount_msat} msat of {}", hex::encode(hash));
+        all.push(PARTLY_COLLECTED.found("payments", what));
     }
     if !facts.unreadable_monitors.is_empty() {
         let channels = facts.unreadable_monitors.join(", ");
@@ -289,6 +295,12 @@ const STUCK_PAYMENTS: Check = Check {
     risk: "they stay pending for as long as this replica leads, so you cannot refund them",
     remedy: "run `holdfast leader handover`. The next leader fails them",
 };
+const PARTLY_COLLECTED: Check = Check {
+    name: "payment-partly-collected",
+    severity: Risk,
+    risk: "the node has the other parts, but the payment stays unpaid, so nobody credits them",
+    remedy: "credit or refund them by hand: the ledger has the missing part as `lost`. This finding ends after about four weeks",
+};
 const UNREADABLE: Check = Check {
     name: "channel-monitor-unreadable",
     severity: Note,
@@ -396,6 +408,7 @@ mod tests {
             (|it| it.slots = inbound(48), "channel-slots"),
             (|it| it.stranded_balances = vec![limited()], "channel-burn-limit"),
             (|it| it.stuck_payments = vec!["ab".into()], "payments-stuck"),
+            (|it| it.partly_collected = vec![([7; 32], 5000)], "payment-partly-collected"),
             (|it| it.unreadable_monitors = vec!["ab".into()], "channel-monitor-unreadable"),
             (|it| it.stopped = vec!["ab".into()], "channels-stopped"),
             (|it| it.refused = vec!["ab".into()], "channels-refused"),
@@ -441,6 +454,7 @@ mod tests {
                 slots: vec![],
                 stranded_balances: vec![],
                 stuck_payments: vec![],
+                partly_collected: vec![],
                 unreadable_monitors: vec![],
                 gossip_age: Some(SILENT),
                 addresses_left: Some(5_001),

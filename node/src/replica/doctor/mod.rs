@@ -373,7 +373,10 @@ impl Replica {
                 node.channels.holding_rate(),
                 node.channels.with_drained_funder(),
                 (node.slot_usage(), node.stranded_balances()),
-                Vec::from_iter(node.stuck_payments().iter().map(ToString::to_string)),
+                (
+                    Vec::from_iter(node.stuck_payments().iter().map(ToString::to_string)),
+                    node.payments.receiving.claims.partly_collected(),
+                ),
                 has_gossip.then(|| node.gossip_age()).flatten(),
                 Some(node.onchain.addresses_left()),
             )
@@ -391,7 +394,7 @@ impl Replica {
             holding_rate,
             drained,
             (slots, stranded_balances),
-            stuck_payments,
+            (stuck_payments, partly_collected),
             gossip_age,
             addresses_left,
         ) = money.ok().and_then(Result::ok).unwrap_or_default();
@@ -414,6 +417,7 @@ impl Replica {
             slots,
             stranded_balances,
             stuck_payments,
+            partly_collected,
             unreadable_monitors,
             gossip_age,
             addresses_left,

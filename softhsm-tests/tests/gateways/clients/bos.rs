@@ -66,7 +66,8 @@ async fn bos_pays_and_rebalances_through_takeovers() -> Result<()> {
     scene.ok(&["signer", "limits", "set", "--daily-allowance", "200000sat"]);
     let before = scene.channel_with(bob).await?.local_msat;
     let said = run(&["rebalance", "--out", &from, "--in", &to, "--amount", "150000"], 2).await?;
-    let (moved_msat, payments) = (scene.channel_with(bob).await?.local_msat - before, scene.payments().await?);
+    let payments = scene.collected_payments().await?;
+    let moved_msat = scene.channel_with(bob).await?.local_msat - before;
     let sides = payments.iter().filter(|it| it.status() == PaymentStatus::Succeeded && it.amount_msat() == moved_msat);
     assert_eq!(
         sides.map(|it| it.direction()).collect::<Vec<_>>(),

@@ -106,7 +106,7 @@ impl World {
         }
     }
 
-    fn sync(&mut self, place: usize) {
+    pub(super) fn sync(&mut self, place: usize) {
         loop {
             let tip = self.tips[place];
             let (fork, next) = {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use futures::FutureExt;
 use holdfast_commit::queue::CommitLock;
 use holdfast_lightning::ledger::shares;
-use holdfast_model::Direction;
+use holdfast_model::{Direction, PaymentStatus};
 use lightning::{events::Event, util::ser::Writeable};
 
 use super::{Fact, OURS, World};
@@ -39,7 +39,6 @@ impl World {
             payments.arrivals.take(locked, hash);
             let payment = self.payments.iter().find(|payment| payment.hash.0 == hash).unwrap();
             if payment.claim {
-                payments.fresh_claims.add(payment.hash);
                 payments.manager.claim_funds(payment.preimage);
             } else {
                 payments.manager.fail_htlc_backwards(&payment.hash);
@@ -70,6 +69,8 @@ impl World {
         for part in self.store.parts.values().filter(|part| part.failure.is_none()) {
             *sums.entry((part.payment_id, part.direction == Direction::Outbound)).or_default() += part.amount_msat;
         }
+        let open: Vec<_> = self.channels_of(OURS).iter().map(|channel| channel.channel_id.to_string()).collect();
+        let is_connected = self.links.iter().all(|link| link.connected);
         let mut forwarded = 0;
         for payment in &self.payments {
             let settled = !payment.lost && payment.claimed && payment.sent.is_some();
@@ -81,6 +82,16 @@ impl World {
                 let unsaid = outbound && self.plan.force_closes && of(outbound) < expected(place);
                 if of(outbound) != expected(place) && !unsaid {
                     wrong.push(format!("the parts of payment {hash} come to {} msat: {payment:?}", of(outbound)));
+                }
+            }
+            if payment.receiver == OURS {
+                let row = self.store.invoices.received(hash.0);
+                let is_paid = row.is_some_and(|row| row.status == PaymentStatus::Succeeded);
+                // In a closed channel, a part may still wait for confirmations.
+                let mut parts = self.store.parts.values().filter(|part| part.payment_id == hash.0);
+                let is_off_chain = parts.all(|part| part.channel.as_ref().is_some_and(|id| open.contains(id)));
+                if settled && is_connected && is_off_chain && !is_paid {
+                    wrong.push(format!("payment {hash} is collected, but has not succeeded: {payment:?}"));
                 }
             }
             let news = self.news.get(&hash.0).copied().unwrap_or(0);

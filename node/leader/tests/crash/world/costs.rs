@@ -149,16 +149,31 @@ fn p2_a_success_is_answered_after_its_commit_even_if_the_payee_falls_silent() {
 }
 
 #[test]
-fn a_lookup_waits_for_the_row_of_a_deposit_even_if_the_payer_falls_silent() {
+fn a_lookup_waits_for_the_row_of_a_deposit_whose_payer_has_the_preimage() {
     let mut world = World::warmed_up();
     let hash = world.begin_deposit();
     world.exchange_until(|world| world.payments.last().unwrap().sent.is_some());
     let receiving = world.ours.node.payments.receiving.clone();
     let mut lookup = pin!(receiving.row_is_current(&hash.0));
     assert!(!step(lookup.as_mut()));
-    world.pass_a_moment();
+    world.exchange_all();
     assert!(step(lookup));
     assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Succeeded);
+}
+
+#[test]
+fn p9_a_silent_payer_delays_lookups_only_briefly() {
+    let mut world = World::warmed_up();
+    let hash = world.begin_deposit();
+    world.exchange_until(|world| world.payments.last().unwrap().sent.is_some());
+    let receiving = world.ours.node.payments.receiving.clone();
+    let mut lookup = pin!(receiving.row_is_current(&hash.0));
+    assert!(!step(lookup.as_mut()));
+    world.ours.life().pass(Duration::from_secs(4));
+    world.commit_on_request();
+    world.ours.life().finish(lookup);
+    assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Pending);
+    assert_eq!(receiving.claims.overdue_count(), 1);
 }
 
 impl World {
@@ -202,7 +217,13 @@ impl World {
         let receiving = self.ours.node.payments.receiving.clone();
         let request = v1::CreateInvoiceRequest { amount_msat: Some(signed(AMOUNT_MSAT)), ..Default::default() };
         let call = self.begin_call(async move { receiving.create_invoice(request).await.unwrap() });
-        let invoice: Bolt11Invoice = self.ours.life().finish(call).unwrap().invoice.parse().unwrap();
+        let invoice = self.ours.life().finish(call).unwrap();
+        self.peer_pays(&invoice)
+    }
+
+    /// Lets the first peer begin to pay an invoice of ours. The world must have a payee.
+    pub(super) fn peer_pays(&mut self, invoice: &v1::Invoice) -> PaymentHash {
+        let invoice: Bolt11Invoice = invoice.invoice.parse().unwrap();
         let hash = PaymentHash(invoice.payment_hash().to_byte_array());
         self.payments.push(Payment {
             hash,

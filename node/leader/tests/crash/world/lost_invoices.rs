@@ -53,7 +53,7 @@ fn p6_an_invoice_whose_lost_claim_has_no_receipt_yet_is_neither_cancelled_nor_ex
     let expiry = Expiry::load(kv.clone());
     let later_s = u64::MAX / 2;
     world.ours.queue.with_state(|locked| {
-        expiry.advance(locked, later_s, |_| false);
+        expiry.advance(locked, later_s);
         // The harness gives its rows the sequence 0.
         assert_eq!([0, 1].map(|sequence| expiry.has_expired(locked, sequence, later_s, 0)), [false, true]);
     });
@@ -104,7 +104,7 @@ fn accept_loss(world: &mut World, backup: Memory) {
     assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
 }
 
-fn cancel(world: &mut World, payment: &Payment) -> Result<v1::PaymentStatus, Error> {
+pub(super) fn cancel(world: &mut World, payment: &Payment) -> Result<v1::PaymentStatus, Error> {
     let receiving = world.ours.node.payments.receiving.clone();
     let request = v1::CancelInvoiceRequest { payment_hash: payment.hash.to_string() };
     world.call(async move { receiving.cancel(request).await }).map(|it| it.status())

@@ -129,7 +129,7 @@ fn p6_a_lost_payment_returns_although_our_clock_was_ahead() {
     let mut world = World::with_payee();
     world.order_payment();
     let expiry = Expiry::load(world.ours.node.payments.sending.accepted.kv.clone());
-    world.ours.queue.with_state(|locked| expiry.advance(locked, u32::MAX.into(), |_| false));
+    world.ours.queue.with_state(|locked| expiry.advance(locked, u32::MAX.into()));
     world.ours.node.keep_mark(world.signer.mark());
     world.commit_all();
     let backup = world.store.back_up();

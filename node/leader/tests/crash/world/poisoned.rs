@@ -104,7 +104,7 @@ fn p9_a_sender_cannot_know_the_wrong_secret_for_a_distrusted_onion() {
     });
 }
 
-/// The next leader parks `PaymentClaimed`, and has no other memory of the claim.
+/// The next leader parks `PaymentClaimed`.
 #[test]
 fn p9_an_invoice_whose_claim_is_set_aside_cannot_be_cancelled() {
     use futures::FutureExt;

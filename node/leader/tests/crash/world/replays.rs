@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    fn force_close(&mut self, id: ChannelId) {
+    pub(super) fn force_close(&mut self, id: ChannelId) {
         self.order(id, CloseOrder::Forced);
         let peer = self.id(self.channels[&id.0].end);
         self.ours.manager.force_close_broadcasting_latest_txn(&id, &peer, "ordered".into()).unwrap();
