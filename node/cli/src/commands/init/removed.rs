@@ -134,7 +134,8 @@ mod tests {
         let machines = ONE_MACHINE.replace("replicas = ['localhost']", &format!("replicas = ['{replica}']"));
         let machines = machines.replace("localhost", "signer.example");
         let rights = "[signer.daily_orders_sat]\ngateway = 5";
-        init(folder, &format!("gateways = [{gateways}]\n{machines}\n{rights}")).unwrap().text
+        let tower = "[signer.bitcoind]\nurl = 'tower:1'\nlogin_file = 'watchtower.login'";
+        init(folder, &format!("gateways = [{gateways}]\n{machines}\n{rights}\n{tower}")).unwrap().text
     }
 
     #[test]
