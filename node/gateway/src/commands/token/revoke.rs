@@ -47,7 +47,8 @@ impl Revoke {
             Ok(()) => "is revoked only on this machine",
             Err(error) => {
                 eprintln!(
-                    "cannot keep a copy in {}: {error}: revoke the macaroon again if you restore the database",
+                    "cannot keep a copy in {}: {error}: revoke the macaroon again if you restore the database, \
+                     and replace api.token_key if a replica may be compromised",
                     folder.display()
                 );
                 "may still be valid"
