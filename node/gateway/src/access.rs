@@ -202,7 +202,8 @@ impl Access {
         let mut terms = self.term.subscribe();
         loop {
             sleep(LOOK).await;
-            self.in_use.prune(&self.revoked.borrow(), unix_now());
+            let busy = self.busy();
+            self.in_use.prune(&self.revoked.borrow(), &busy, unix_now());
             let Some(term) = *terms.borrow_and_update() else { continue };
             for (id, rights) in self.in_use.unlisted(term) {
                 if let Err(error) = list::register(node, &self.key, &id, &rights).await {
@@ -239,6 +240,13 @@ impl Access {
                 Err(error) => tracing::debug!(token = request.token_id, %error, "cannot repeat a revocation"),
             }
         }
+    }
+
+    /// Returns the ids of the macaroons that have an open call.
+    fn busy(&self) -> HashSet<String> {
+        let most = self.limits.open_calls.get() as usize;
+        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        used.iter().filter(|(_, (_, open))| open.available_permits() < most).map(|(id, _)| id.clone()).collect()
     }
 
     fn count(&self, id: &str) -> Result<OwnedSemaphorePermit, Status> {

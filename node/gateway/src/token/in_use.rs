@@ -55,9 +55,15 @@ impl InUse {
         }
     }
 
-    /// Forgets the macaroons that are revoked, or that nobody uses any more.
-    pub fn prune(&self, revoked: &HashSet<String>, now_s: i64) {
-        self.lock().retain(|id, used| now_s - used.last_call_s < REMEMBERED_S && !revoked.contains(id));
+    /// Forgets the macaroons that are revoked, or that nobody uses any more. Those in `busy` have an open call, which
+    /// may be a stream that is weeks old.
+    pub fn prune(&self, revoked: &HashSet<String>, busy: &HashSet<String>, now_s: i64) {
+        self.lock().retain(|id, used| {
+            if busy.contains(id) {
+                used.last_call_s = now_s;
+            }
+            now_s - used.last_call_s < REMEMBERED_S && !revoked.contains(id)
+        });
     }
 
     /// Returns the expiry and the id of each macaroon that has expired or soon will, the earliest first.
@@ -114,7 +120,18 @@ mod tests {
         for id in ["revoked", "shop"] {
             in_use.note(id, until(Expiry::Unknown), end_s - 60);
         }
-        in_use.prune(&HashSet::from(["revoked".to_owned()]), end_s + DAY_S);
+        in_use.prune(&HashSet::from(["revoked".to_owned()]), &HashSet::new(), end_s + DAY_S);
         assert_eq!(in_use.expiring(end_s + DAY_S), [(end_s, "shop".to_owned())]);
+    }
+
+    #[test]
+    fn a_client_that_only_holds_a_stream_is_warned_of_until_a_week_after_its_end() {
+        let (in_use, none, end_s) = (InUse::default(), HashSet::new(), 90 * DAY_S);
+        in_use.note("screener", until(Expiry::At(end_s)), 0);
+        in_use.prune(&none, &HashSet::from(["screener".to_owned()]), 80 * DAY_S);
+        for (day, count) in [(86, 1), (87, 0)] {
+            in_use.prune(&none, &none, day * DAY_S);
+            assert_eq!(in_use.expiring(day * DAY_S).len(), count, "{day}");
+        }
     }
 }
