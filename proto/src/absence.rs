@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use bitcoin::Network;
 
-/// The rule under which a signer withholds a signature meanwhile.
-pub const LISTENING: &str = "listening";
 /// The longest wait for peers that do not answer.
 pub const LONGEST_WAIT: Duration = Duration::from_secs(60);
 /// An absence of this many blocks is long.

@@ -6,9 +6,9 @@
 use bitcoin::hashes::{Hash, sha256};
 
 use crate::{
-    doubt::{MayBeDone, NO_KEY},
     error::Error,
     node::v1::{self, OwnedKind},
+    rule::Rule,
     scope::Scope,
 };
 
@@ -112,7 +112,7 @@ pub fn refuse_unless_paid(refusal: Error, lookup: Result<v1::Payment, Error>) ->
         "{earlier} this payment hash, and without an idempotency key the node cannot tell whether it was yours. Nothing \
          more is paid: find out before you refund, and send a key with each payment"
     );
-    MayBeDone::new(NO_KEY, why).into()
+    Error::may_be_done(Rule::NoKey, why)
 }
 
 /// Returns the payment hash of a keysend in hex, if its client has chosen the preimage.
@@ -163,7 +163,7 @@ mod tests {
         }
         let behind = Err(Error::refused("database-behind", ""));
         for lookup in [found(v1::PaymentStatus::Pending), found(v1::PaymentStatus::Succeeded), behind] {
-            assert_eq!(MayBeDone::in_error(&refuse_unless_paid(missing(), lookup)).unwrap().rule(), NO_KEY);
+            assert!(matches!(refuse_unless_paid(missing(), lookup), Error::MayBeDone { rule: Rule::NoKey, .. }));
         }
         assert_eq!(refuse_unless_paid(missing(), Err(Error::unavailable(""))), Error::unavailable(""));
     }

@@ -5,6 +5,7 @@ use tonic::{Code, Status};
 
 use crate::{
     node,
+    rule::Rule,
     signer::v1::{self, error_detail::Detail},
 };
 
@@ -13,7 +14,14 @@ use crate::{
 pub enum Error {
     /// A rule refused the request. It will refuse it again.
     #[error("refused by rule {rule}: {why}")]
-    Refused { rule: String, why: String },
+    Refused { rule: Rule, why: String },
+    /// The node cannot tell whether the request was carried out, for the cause that `rule` names. Do not refund it, and repeat
+    /// it only under the same idempotency key.
+    ///
+    /// Clients refund after a refusal, and gateways repeat `UNAVAILABLE` without end. So this travels as `INTERNAL`, on which
+    /// every released client does neither.
+    #[error("in doubt under rule {rule}: {why}")]
+    MayBeDone { rule: Rule, why: String },
     /// The caller is no longer the leader: there is a newer term.
     #[error("stale term: the newest is {newest}")]
     StaleTerm { newest: u64 },
@@ -22,21 +30,25 @@ pub enum Error {
     Unavailable { what: String, retry_after_ms: u32 },
     /// The request is invalid. `field` is the path of the wrong field.
     #[error("misuse: {field}: {why}")]
-    Misuse { field: String, why: String },
+    Misuse { field: String, why: String, code: Option<WalletRefusal> },
     /// The request names something that does not exist.
     #[error("{0}")]
     NotFound(String),
     /// The request would create something that exists already.
     #[error("{0}")]
     AlreadyExists(String),
-    /// The service has a bug, or a part of it is broken. This also carries a [`MayBeDone`](crate::doubt::MayBeDone).
+    /// The service has a bug, or a part of it is broken.
     #[error("internal error: {0}")]
     Internal(String),
 }
 
 impl Error {
-    pub fn refused(rule: impl Into<String>, why: impl Into<String>) -> Self {
+    pub fn refused(rule: impl Into<Rule>, why: impl Into<String>) -> Self {
         Self::Refused { rule: rule.into(), why: why.into() }
+    }
+
+    pub fn may_be_done(rule: impl Into<Rule>, why: impl Into<String>) -> Self {
+        Self::MayBeDone { rule: rule.into(), why: why.into() }
     }
 
     pub fn unavailable(what: impl Into<String>) -> Self {
@@ -44,7 +56,38 @@ impl Error {
     }
 
     pub fn misuse(field: impl Into<String>, why: impl Into<String>) -> Self {
-        Self::Misuse { field: field.into(), why: why.into() }
+        Self::Misuse { field: field.into(), why: why.into(), code: None }
+    }
+}
+
+/// Why the wallet refuses an amount. Clients of LND's API expect another text for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WalletRefusal {
+    InsufficientFunds,
+    Dust,
+    /// The rest of the wallet would fall below its reserve.
+    Reserve,
+}
+
+impl WalletRefusal {
+    pub(crate) fn name(self) -> &'static str {
+        match self {
+            Self::InsufficientFunds => "insufficient-funds",
+            Self::Dust => "dust",
+            Self::Reserve => "wallet-reserve",
+        }
+    }
+
+    pub(crate) fn named(name: &str) -> Option<Self> {
+        [Self::InsufficientFunds, Self::Dust, Self::Reserve].into_iter().find(|code| code.name() == name)
+    }
+}
+
+/// The gRPC code of a refusal, in both services.
+pub(crate) fn code_of_refusal(rule: Rule) -> Code {
+    match rule {
+        Rule::Identity | Rule::Paused => Code::PermissionDenied,
+        _ => Code::FailedPrecondition,
     }
 }
 
@@ -53,15 +96,13 @@ impl From<Error> for Status {
     fn from(error: Error) -> Self {
         let message = error.to_string();
         let code = match &error {
-            Error::Refused { rule, .. } => match rule.as_str() {
-                "identity" | "paused" => Code::PermissionDenied,
-                _ => Code::FailedPrecondition,
-            },
+            Error::Refused { rule, .. } => code_of_refusal(*rule),
             Error::StaleTerm { .. } => Code::Aborted,
             Error::Unavailable { .. } => Code::Unavailable,
             Error::Misuse { .. } => Code::InvalidArgument,
             Error::NotFound(_) => return Status::not_found(message),
             Error::AlreadyExists(_) => return Status::already_exists(message),
+            Error::MayBeDone { .. } => return Error::Internal(message).into(),
             Error::Internal(_) => return Status::internal(message),
         };
         Status::with_details(code, message, v1::ErrorDetail::from(error).encode_to_vec().into())
@@ -72,12 +113,12 @@ impl From<Error> for Status {
 impl From<Error> for v1::ErrorDetail {
     fn from(error: Error) -> Self {
         let detail = match error {
-            Error::Refused { rule, why } => Detail::Refused(v1::Refused { rule, why }),
+            Error::Refused { rule, why } => Detail::Refused(v1::Refused { rule: rule.to_string(), why }),
             Error::StaleTerm { newest } => Detail::StaleTerm(v1::StaleTerm { newest }),
             Error::Unavailable { what, retry_after_ms } => {
                 Detail::Unavailable(v1::Unavailable { what, retry_after_ms })
             }
-            Error::Misuse { field, why } => Detail::Misuse(v1::Misuse { field, why }),
+            Error::Misuse { field, why, .. } => Detail::Misuse(v1::Misuse { field, why }),
             other => Detail::Unavailable(v1::Unavailable { what: other.to_string(), retry_after_ms: 0 }),
         };
         Self { detail: Some(detail) }
@@ -87,12 +128,12 @@ impl From<Error> for v1::ErrorDetail {
 impl From<v1::ErrorDetail> for Error {
     fn from(detail: v1::ErrorDetail) -> Self {
         match detail.detail {
-            Some(Detail::Refused(v1::Refused { rule, why })) => Self::Refused { rule, why },
+            Some(Detail::Refused(v1::Refused { rule, why })) => Self::refused(rule.as_str(), why),
             Some(Detail::StaleTerm(v1::StaleTerm { newest })) => Self::StaleTerm { newest },
             Some(Detail::Unavailable(v1::Unavailable { what, retry_after_ms })) => {
                 Self::Unavailable { what, retry_after_ms }
             }
-            Some(Detail::Misuse(v1::Misuse { field, why })) => Self::Misuse { field, why },
+            Some(Detail::Misuse(v1::Misuse { field, why })) => Self::misuse(field, why),
             None => Self::Internal("an error without details".into()),
         }
     }
@@ -146,6 +187,7 @@ mod tests {
     fn every_error_survives_the_wire() {
         let all = [
             Error::refused("revoke-signed", "commitment 7 was signed for broadcast"),
+            Error::refused("a-newer-rule", "it says no"),
             Error::StaleTerm { newest: u64::MAX },
             Error::Unavailable { what: "token holdfast".into(), retry_after_ms: 7 },
             Error::misuse("commitment.number", "beyond 2^48 - 1"),
@@ -158,6 +200,20 @@ mod tests {
         }
         let bug = Error::Internal("index out of range".into());
         assert_eq!(Error::from(node::status(bug.clone())), bug);
+    }
+
+    #[test]
+    fn a_signers_refusal_has_the_encoding_of_every_release() {
+        for (rule, name, code) in [
+            (Rule::Identity, "identity", Code::PermissionDenied),
+            (Rule::Paused, "paused", Code::PermissionDenied),
+            (Rule::GuardBehind, "guard-behind", Code::FailedPrecondition),
+        ] {
+            let status = Status::from(Error::refused(rule, "no"));
+            assert_eq!((status.code(), status.message()), (code, format!("refused by rule {name}: no").as_str()));
+            let expected = Detail::Refused(v1::Refused { rule: name.into(), why: "no".into() });
+            assert_eq!(v1::ErrorDetail::decode(status.details()).unwrap().detail, Some(expected));
+        }
     }
 
     #[test]

@@ -6,7 +6,10 @@ use prost_types::Timestamp;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-use crate::{doubt::MayBeDone, error::Error};
+use crate::{
+    error::{Error, WalletRefusal, code_of_refusal},
+    rule::Rule,
+};
 
 #[allow(clippy::all, missing_docs)]
 pub mod v1 {
@@ -18,13 +21,6 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 
 /// The calls that gateways serve, each with its option `rest` in node.proto.
 pub const ROUTES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/routes.rs"));
-
-/// The rule that refuses a call because a peer's address does not answer. No other leader would reach it either.
-/// Replicas encode it with [`peer_unavailable`].
-pub const PEER_UNREACHABLE: &str = "peer-unreachable";
-
-/// The rule that refuses a submitted call which may be older than an answer that it is not paid.
-pub const LATE: &str = "late";
 
 /// What is unavailable if `SettleInvoice` has claimed a payment that its payer can still take back.
 pub const NOT_COLLECTED: &str = "the payment is claimed, but its peer or the chain has yet to confirm that: call again";
@@ -46,6 +42,7 @@ pub fn must_be_short(field: &str, entries: usize) -> Result<(), Error> {
 /// The domain of the [`ErrorInfo`](tonic_types::ErrorInfo) that every error carries.
 const DOMAIN: &str = "holdfast";
 const RULE: &str = "rule";
+const WALLET_REFUSAL: &str = "wallet_refusal";
 const NEWEST_TERM: &str = "newest_term";
 const PARTY: &str = "party";
 const PEER: &str = "peer";
@@ -75,18 +72,14 @@ pub fn reason(status: &Status) -> Option<String> {
 fn encode(error: Error, party: &str) -> Status {
     let mut details = ErrorDetails::new();
     let mut metadata = HashMap::new();
-    if let Some(doubt) = MayBeDone::in_error(&error) {
-        metadata.insert(RULE.to_owned(), doubt.rule().to_owned());
-    }
     let (code, reason, message) = match error {
         Error::Refused { rule, why } => {
-            let code = match rule.as_str() {
-                "identity" | "paused" => Code::PermissionDenied,
-                _ => Code::FailedPrecondition,
-            };
-            let message = format!("{}{why}", refused_by(&rule));
-            metadata.insert(RULE.to_owned(), rule);
-            (code, "REFUSED", message)
+            metadata.insert(RULE.to_owned(), rule.to_string());
+            (code_of_refusal(rule), "REFUSED", format!("{}{why}", refused_by(rule)))
+        }
+        Error::MayBeDone { rule, why } => {
+            metadata.insert(RULE.to_owned(), rule.to_string());
+            (Code::Internal, "INTERNAL", format!("{}{why}", in_doubt_under(rule)))
         }
         Error::StaleTerm { newest } => {
             metadata.insert(NEWEST_TERM.to_owned(), newest.to_string());
@@ -97,7 +90,8 @@ fn encode(error: Error, party: &str) -> Status {
             details.set_retry_info(Some(Duration::from_millis(retry_after_ms.into())));
             (Code::Unavailable, "UNAVAILABLE", what)
         }
-        Error::Misuse { field, why } => {
+        Error::Misuse { field, why, code } => {
+            metadata.extend(code.map(|code| (WALLET_REFUSAL.to_owned(), code.name().to_owned())));
             let message = format!("{field}: {why}");
             details.add_bad_request_violation(field, why);
             (Code::InvalidArgument, "INVALID_FIELD", message)
@@ -111,20 +105,23 @@ fn encode(error: Error, party: &str) -> Status {
 }
 
 /// Begins the message of a refusal, for clients that show nothing but the message.
-fn refused_by(rule: &str) -> String {
+fn refused_by(rule: Rule) -> String {
     format!("refused by rule {rule}: ")
+}
+
+/// Begins the message of a doubt. Programs of version 0.9 recognise it by these words.
+fn in_doubt_under(rule: Rule) -> String {
+    format!("in doubt under rule {rule}: ")
 }
 
 /// Decodes the error in a status that [`status`] made. None if the status is not one of ours.
 pub(crate) fn error(status: &Status) -> Option<Error> {
     let info = status.get_details_error_info().filter(|info| info.domain == DOMAIN)?;
     let message = status.message().to_owned();
+    let rule = info.metadata.get(RULE).map(|name| Rule::from(name.as_str()));
+    let after = |start: String| status.message().strip_prefix(start.as_str()).unwrap_or(status.message()).to_owned();
     match info.reason.as_str() {
-        "REFUSED" => {
-            let rule = info.metadata.get(RULE)?.clone();
-            let why = message.strip_prefix(&refused_by(&rule)).unwrap_or(&message).to_owned();
-            Some(Error::Refused { rule, why })
-        }
+        "REFUSED" => rule.map(|rule| Error::refused(rule, after(refused_by(rule)))),
         "STALE_TERM" => Some(Error::StaleTerm { newest: info.metadata.get(NEWEST_TERM)?.parse().ok()? }),
         "UNAVAILABLE" => {
             let delay = status.get_details_retry_info().and_then(|info| info.retry_delay).unwrap_or_default();
@@ -133,11 +130,15 @@ pub(crate) fn error(status: &Status) -> Option<Error> {
         }
         "INVALID_FIELD" => {
             let violation = status.get_details_bad_request()?.field_violations.into_iter().next()?;
-            Some(Error::Misuse { field: violation.field, why: violation.description })
+            let code = info.metadata.get(WALLET_REFUSAL).and_then(|name| WalletRefusal::named(name));
+            Some(Error::Misuse { field: violation.field, why: violation.description, code })
         }
         "NOT_FOUND" => Some(Error::NotFound(message)),
         "ALREADY_EXISTS" => Some(Error::AlreadyExists(message)),
-        "INTERNAL" => Some(Error::Internal(message)),
+        "INTERNAL" => Some(match rule {
+            Some(rule) => Error::may_be_done(rule, after(in_doubt_under(rule))),
+            None => Error::Internal(message),
+        }),
         _ => None,
     }
 }
@@ -239,6 +240,37 @@ mod tests {
         assert_eq!(invalid.get_details_bad_request().unwrap().field_violations[0].field, "amount_msat");
         let away = status(Error::Unavailable { what: "postgres".into(), retry_after_ms: 100 });
         assert_eq!(away.get_details_retry_info().unwrap().retry_delay, Some(Duration::from_millis(100)));
+    }
+
+    /// Released programs decide on refunds by these, so no row may change.
+    #[test]
+    fn each_error_keeps_its_encoding() {
+        let dust = Error::Misuse { field: "amount_sat".into(), why: "no".into(), code: Some(WalletRefusal::Dust) };
+        for (error, encoded) in [
+            (Error::refused(Rule::Paused, "no"), "PermissionDenied REFUSED [rule=paused] refused by rule paused: no"),
+            (Error::refused(Rule::Late, "no"), "FailedPrecondition REFUSED [rule=late] refused by rule late: no"),
+            (Error::refused("newer", "no"), "FailedPrecondition REFUSED [rule=newer] refused by rule newer: no"),
+            (
+                Error::may_be_done(Rule::KeyInUse, "ask: again"),
+                "Internal INTERNAL [rule=key-in-use] in doubt under rule key-in-use: ask: again",
+            ),
+            (Error::Internal("a bug".into()), "Internal INTERNAL [] a bug"),
+            (Error::StaleTerm { newest: 2 }, "Aborted STALE_TERM [newest_term=2] another replica leads, in term 2"),
+            (Error::unavailable("postgres"), "Unavailable UNAVAILABLE [party=node] postgres"),
+            (Error::misuse("label", "no"), "InvalidArgument INVALID_FIELD [] label: no"),
+            (dust, "InvalidArgument INVALID_FIELD [wallet_refusal=dust] amount_sat: no"),
+            (Error::NotFound("none".into()), "NotFound NOT_FOUND [] none"),
+            (Error::AlreadyExists("one".into()), "AlreadyExists ALREADY_EXISTS [] one"),
+        ] {
+            let sent = status(error.clone());
+            let info = sent.get_details_error_info().unwrap();
+            let metadata: Vec<_> = info.metadata.iter().map(|(name, value)| format!("{name}={value}")).collect();
+            assert_eq!(
+                format!("{:?} {} [{}] {}", sent.code(), info.reason, metadata.join(","), sent.message()),
+                encoded
+            );
+            assert_eq!(Error::from(sent), error);
+        }
     }
 
     #[test]

@@ -11,17 +11,14 @@ use bitcoin::hashes::{Hash, sha256};
 use rustls::pki_types::{PrivateKeyDer, pem::PemObject};
 use zeroize::Zeroizing;
 
-use crate::{error::Error, signer::v1::Vote, tls::read_private};
+use crate::{error::Error, rule::Rule, signer::v1::Vote, tls::read_private};
 
-/// The rule of the answer to a request whose order waits. Repeat the request later.
-pub const PENDING: &str = "approval-pending";
-/// The rule of a final refusal by the policy.
-pub const REFUSED: &str = "quorum";
 /// How many orders one vote may name.
 pub const VOTED_AT_ONCE: usize = 1000;
 
+/// Whether the request's order waits for approvers. Repeat the request later.
 pub fn is_pending(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule, .. } if rule == PENDING)
+    matches!(error, Error::Refused { rule: Rule::ApprovalPending, .. })
 }
 
 /// What votes call an encoded order.

@@ -24,9 +24,6 @@ pub const FEES: u64 = 45;
 /// The defaults of those two limits: for fees that can wait, and for those with a deadline.
 pub const DAILY_FEES_SAT: [u64; 2] = [1_000_000, 10_000_000];
 
-/// The rule of a refusal that ends by itself, when HTLCs in flight have ended.
-pub const NO_ROOM: &str = "no-room";
-
 pub const fn of(sat: u64, percent: u64) -> u64 {
     sat / 100 * percent + sat % 100 * percent / 100
 }

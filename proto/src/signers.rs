@@ -137,24 +137,6 @@ impl crate::signer::v1::Progress {
     }
 }
 
-/// The rules with a limit that an operator can let a request exceed. A channel waits if one of them refuses, so replicas
-/// must know a new one before a signer applies it.
-pub const LIMIT_RULES: &[&str] = &[
-    "balance",
-    "commitment-feerate",
-    "commitment-relay",
-    "dust-exposure",
-    "funding-max",
-    "htlc-expiry",
-    "loss-bound",
-    "lost-channel",
-    "onchain-fee",
-    "onchain-outputs",
-    "payment-covered",
-    "payment-expiry",
-    "payment-preimage",
-];
-
 /// A refusal names this command if an operator can let the request pass.
 pub const ALLOW_COMMAND: &str = "holdfast signer allow";
 

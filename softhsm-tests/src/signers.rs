@@ -54,7 +54,7 @@ impl Scene {
         let what = format!("{} to refuse by {rule}", signer.name());
         self.wait_for(&what, PROMPT, async || {
             Ok(match asker.ask(signer).await {
-                Err(Error::Refused { rule: by, .. }) if by == rule => Probe::Ready(()),
+                Err(Error::Refused { rule: by, .. }) if by.name() == rule => Probe::Ready(()),
                 Err(error @ Error::Unavailable { .. }) => Probe::Waiting(error.to_string()),
                 Err(error) => bail!("{error}"),
                 Ok(()) => bail!("it signed"),

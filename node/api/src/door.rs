@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use holdfast_proto::{error::Error, node, tls::PeerIdentity};
+use holdfast_proto::{error::Error, node, rule::Rule, tls::PeerIdentity};
 use tonic::{
     Status,
     body::Body,
@@ -34,7 +34,7 @@ impl<S: NamedService> Door<S> {
     /// Why the request is rejected, if it is. Unknown methods go on to the service, which reports them as unknown.
     fn refusal<B>(&self, request: &http::Request<B>) -> Option<Status> {
         let Some(PeerIdentity(caller)) = request.extensions().get() else {
-            return Some(node::status(Error::refused("identity", "the connection carries no identity")));
+            return Some(node::status(Error::refused(Rule::Identity, "the connection carries no identity")));
         };
         let (method, allowed) = if S::NAME == NODE {
             let (method, _) = request.uri().path().rsplit('/').next().and_then(required)?;
@@ -42,7 +42,7 @@ impl<S: NamedService> Door<S> {
         } else if STANDARD.contains(&S::NAME) {
             (S::NAME, self.operators.authorise_standard(caller, S::NAME))
         } else {
-            (S::NAME, Err(Error::refused("identity", format!("no role may call {}", S::NAME))))
+            (S::NAME, Err(Error::refused(Rule::Identity, format!("no role may call {}", S::NAME))))
         };
         let error = allowed.err()?;
         self.metrics.answered::<()>(method, &Err(error.clone()), Duration::ZERO);
@@ -126,7 +126,7 @@ mod tests {
         assert!(status.is_ok(), "{status:?}");
         let status = shop.handover(v1::HandoverRequest::default()).await.map(drop).unwrap_err();
         let Error::Refused { rule, why } = Error::from(status) else { panic!("not refused") };
-        assert_eq!(rule, "identity");
+        assert_eq!(rule, Rule::Identity);
         assert_eq!(why, "Handover needs the role admin, and operator shop has invoice");
         let text = fixture.metrics.render().unwrap();
         assert!(text.contains("holdfast_api_requests_total{method=\"Handover\",outcome=\"refused\"} 1"), "{text}");

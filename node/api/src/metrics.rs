@@ -68,7 +68,7 @@ impl Metrics {
             Err(Error::Misuse { .. }) => "invalid",
             Err(Error::NotFound(_)) => "not-found",
             Err(Error::AlreadyExists(_)) => "already-exists",
-            Err(Error::Internal(_)) => "internal",
+            Err(Error::MayBeDone { .. } | Error::Internal(_)) => "internal",
         };
         self.requests.get_or_create(&Request { method, outcome }).inc();
         self.request_seconds.get_or_create(&Method { method }).observe(took.as_secs_f64());

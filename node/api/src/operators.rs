@@ -9,6 +9,7 @@ pub use holdfast_proto::roles::{OperatorRole, required};
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
+    rule::Rule,
 };
 use serde::{Deserialize, Serialize};
 
@@ -139,7 +140,7 @@ impl Operators {
 
     fn admit(&self, caller: &Identity, what: &str, needed: OperatorRole, replicas: bool) -> Result<(), Error> {
         if self.revoked.read().unwrap_or_else(PoisonError::into_inner).contains(&caller.to_string()) {
-            return Err(Error::refused("identity", format!("the certificate of {caller} was revoked")));
+            return Err(Error::refused(Rule::Identity, format!("the certificate of {caller} was revoked")));
         }
         match caller.role {
             Role::Operator => match self.with_roles(|roles| roles.role_of(&caller.name)) {
@@ -154,13 +155,13 @@ impl Operators {
                              operators to each replica's configuration, and restart the replicas"
                         );
                     }
-                    Err(Error::refused("identity", why))
+                    Err(Error::refused(Rule::Identity, why))
                 }
                 None if needed <= OperatorRole::Read => Ok(()),
                 None => Err(roles_unknown()),
             },
             Role::Replica if replicas => Ok(()),
-            role => Err(Error::refused("identity", format!("{what} is not open to a {role}"))),
+            role => Err(Error::refused(Rule::Identity, format!("{what} is not open to a {role}"))),
         }
     }
 
@@ -324,7 +325,7 @@ mod tests {
         let Err(Error::Refused { rule, why }) = operators.authorise(&caller(Role::Operator, "i"), "SendCoins") else {
             panic!("not refused");
         };
-        assert_eq!(rule, "identity");
+        assert_eq!(rule, Rule::Identity);
         assert_eq!(why, "SendCoins needs the role spend, and operator i has invoice");
         assert!(matches!(operators.authorise(&caller(Role::Operator, "a"), "NoSuchCall"), Err(Error::Internal(_))));
         for role in [Role::Replica, Role::Front, Role::Signer] {

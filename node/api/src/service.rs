@@ -14,7 +14,8 @@ use holdfast_proto::{
     encoded::{self, Answers, NodeServer},
     error::Error,
     for_each_leader_call, for_each_node_call,
-    node::{self, PEER_UNREACHABLE, v1},
+    node::{self, v1},
+    rule::Rule,
     tls::{self, Credentials},
 };
 use prost::{Message, bytes::Bytes};
@@ -123,7 +124,7 @@ impl encoded::Node for Service {
         };
         // Clients know this refusal as UNAVAILABLE.
         let (result, status): (_, fn(Error) -> Status) = match result {
-            Err(Error::Refused { rule, why }) if rule == PEER_UNREACHABLE => {
+            Err(Error::Refused { rule: Rule::PeerUnreachable, why }) => {
                 (Err(Error::unavailable(why)), node::peer_unavailable)
             }
             result => (result, node::status),

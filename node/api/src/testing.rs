@@ -6,8 +6,9 @@ use holdfast_model::{LazyList, Page, TransactionPlace};
 use holdfast_proto::{
     Message, for_each_leader_call,
     identity::Role,
-    node::{PEER_UNREACHABLE, duration, timestamp, v1::node_client::NodeClient},
+    node::{duration, timestamp, v1::node_client::NodeClient},
     pki,
+    rule::Rule,
     tls::{self, Credentials},
 };
 use tokio::{
@@ -247,7 +248,7 @@ fn made_up(call: &str) -> Result<Vec<u8>, Error> {
     match call {
         "NewAddress" => Ok(v1::WalletAddress { address: "bcrt1qfake".into(), ..Default::default() }.encode_to_vec()),
         "GetBalance" => Ok(balance.encode_to_vec()),
-        "ConnectPeer" => Err(Error::refused(PEER_UNREACHABLE, "nobody answers")),
+        "ConnectPeer" => Err(Error::refused(Rule::PeerUnreachable, "nobody answers")),
         _ => Ok(Vec::new()),
     }
 }

@@ -12,10 +12,10 @@ use holdfast_client::{Cause, Mismatch, Node, Patience, Pins, Problem};
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{
     Message,
-    doubt::KEY_IN_USE,
     error::Error,
     node::v1,
-    quorum::{PENDING, digest, request_id},
+    quorum::{digest, request_id},
+    rule::Rule,
     signer::v1::{Order, SignedOrder},
     signers::Signers,
     tls::Credentials,
@@ -159,7 +159,9 @@ impl Cluster {
             match self.wait_for(kind, &leader.endpoint, call(leader.client())).await {
                 Ok(Ok(answer)) => Ok(self.checked(answer).map(Ok)),
                 Ok(Err(status)) => match (kind, Error::from(status.clone())) {
-                    (Call::Patient(_), Error::Refused { rule, why }) if rule == PENDING => Ok(Ok(Err(Pending(why)))),
+                    (Call::Patient(_), Error::Refused { rule: Rule::ApprovalPending, why }) => {
+                        Ok(Ok(Err(Pending(why))))
+                    }
                     _ => Err(status),
                 },
                 Err(given_up) => Ok(Err(given_up)),
@@ -171,13 +173,13 @@ impl Cluster {
         };
         let failure = self.explain_with_outages(&failed.cause).await;
         // Repeating the command would not help: its key belongs to another request.
-        if failure.rule() == Some(KEY_IN_USE) {
+        if failure.rule() == Some(Rule::KeyInUse) {
             return Err(failure);
         }
         // The next leader continues a request that waits for approval.
         let still_waits = has_waited && matches!(failure.exit, Exit::Unavailable | Exit::TryAgain);
         let Some(key) = kind.key().filter(|_| failed.may_be_done || still_waits) else { return Err(failure) };
-        let is_answer = failure.exit == Exit::Software || failure.exit == Exit::NoPermission && failure.is_verdict();
+        let is_answer = failure.exit == Exit::Software || failure.exit == Exit::NoPermission && failure.is_verdict;
         let exit = if is_answer { failure.exit } else { Exit::TryAgain };
         Err(Failure { exit, ..failure }.hint(may_have_been_done(key)))
     }

@@ -4,9 +4,9 @@ use std::fmt;
 
 use holdfast_ops::exit::Exit;
 use holdfast_proto::{
-    doubt::MayBeDone,
     error::Error,
     node,
+    rule::Rule,
     tls::{ConnectError, ConnectFailure},
 };
 use serde_json::{Map, Value};
@@ -26,16 +26,27 @@ pub struct Failure {
     pub queued: Option<String>,
     /// Further keys for `--json`, such as the node's `reason` and `rule`.
     pub facts: Box<Map<String, Value>>,
+    /// Whether the leader has refused the request itself. A replica that rejects the caller has not looked at its key.
+    pub is_verdict: bool,
 }
 
 impl Failure {
     pub fn new(exit: Exit, message: impl Into<String>) -> Self {
-        Self { exit, message: message.into(), hint: None, field: None, queued: None, facts: Box::default() }
+        Self {
+            exit,
+            message: message.into(),
+            hint: None,
+            field: None,
+            queued: None,
+            facts: Box::default(),
+            is_verdict: false,
+        }
     }
 
-    pub fn refused(rule: &str, why: &str) -> Self {
-        let queued = (rule == holdfast_proto::quorum::PENDING).then(|| why.to_owned());
-        Self { queued, ..Self::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")) }.fact("rule", rule)
+    pub fn refused(rule: Rule, why: &str) -> Self {
+        let queued = (rule == Rule::ApprovalPending).then(|| why.to_owned());
+        Self { queued, ..Self::new(Exit::NoPermission, format!("refused by rule {rule}: {why}")) }
+            .fact("rule", rule.name())
     }
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
@@ -53,13 +64,8 @@ impl Failure {
     }
 
     /// The rule that has refused the call, or under which it is in doubt.
-    pub fn rule(&self) -> Option<&str> {
-        self.facts.get("rule")?.as_str()
-    }
-
-    /// Whether the leader has refused the request itself. A replica that rejects the caller has not looked at its key.
-    pub fn is_verdict(&self) -> bool {
-        matches!(self.reason(), Some("INVALID_FIELD" | "ALREADY_EXISTS" | "REFUSED")) && self.rule() != Some("identity")
+    pub fn rule(&self) -> Option<Rule> {
+        self.facts.get("rule")?.as_str().map(Rule::from)
     }
 
     /// For a connection that failed because of a certificate, theirs or ours. `None` if it failed for another reason.
@@ -76,10 +82,12 @@ impl Failure {
     /// For a call that was answered with an error, or not at all.
     pub fn of_call(status: &Status, endpoint: &str) -> Self {
         let failure = Self::of_status(status, endpoint);
-        match node::reason(status) {
-            Some(reason) => failure.fact("reason", reason),
-            None => failure,
-        }
+        let Some(reason) = node::reason(status) else { return failure };
+        let is_verdict = match Error::from(status.clone()) {
+            Error::Refused { rule, .. } => rule != Rule::Identity,
+            error => matches!(error, Error::Misuse { .. } | Error::AlreadyExists(_)),
+        };
+        Self { is_verdict, ..failure }.fact("reason", reason)
     }
 
     fn of_status(status: &Status, endpoint: &str) -> Self {
@@ -91,12 +99,10 @@ impl Failure {
         }
         let answered = !status.details().is_empty();
         let error = Error::from(status.clone());
-        if let Some(doubt) = MayBeDone::in_error(&error) {
-            return Self::new(Exit::TryAgain, doubt.to_string()).fact("rule", doubt.rule());
-        }
         match error {
-            Error::Refused { rule, why } => Self::refused(&rule, &why),
-            Error::Misuse { field, why } => {
+            Error::Refused { rule, why } => Self::refused(rule, &why),
+            Error::MayBeDone { rule, .. } => Self::new(Exit::TryAgain, error.to_string()).fact("rule", rule.name()),
+            Error::Misuse { field, why, .. } => {
                 Self { field: Some(field.clone()), ..Self::new(Exit::Data, format!("{field}: {why}")) }
             }
             Error::NotFound(what) | Error::AlreadyExists(what) => Self::new(Exit::Data, what),

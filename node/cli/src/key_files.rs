@@ -168,7 +168,7 @@ impl KeyFiles {
             Ok(exit) => matches!(exit, Exit::Ok | Exit::PaymentFailed),
             Err(failure) if matches!(failure.exit, Exit::TryAgain | Exit::Software) => false,
             // Only a leader that has looked at the key can tell about an earlier run.
-            Err(failure) if own.is_resumed => failure.is_verdict(),
+            Err(failure) if own.is_resumed => failure.is_verdict,
             // An answer that contradicts the pins has this exit code too, and no rule.
             Err(failure) => failure.exit != Exit::NoPermission || failure.rule().is_some(),
         };
@@ -305,7 +305,7 @@ mod tests {
     fn a_file_stays_until_the_outcome_of_its_first_run_is_known() {
         let failure = |exit| Failure::new(exit, "");
         let of_node = |error| Failure::of_call(&holdfast_proto::node::status(error), "replica:1");
-        let refused = |rule| of_node(holdfast_proto::error::Error::refused(rule, ""));
+        let refused = |rule: &str| of_node(holdfast_proto::error::Error::refused(rule, ""));
         // Whether the file stays after a first run, and after one that resumes it.
         for (outcome, stays) in [
             (Ok(Exit::Ok), [false, false]),

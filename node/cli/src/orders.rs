@@ -33,7 +33,7 @@ pub async fn sign_terms(
     let failed = |why: String| Failure::new(Exit::Software, format!("cannot sign an order: {why}"));
     let node_id = hex::decode(&info.node_id).map_err(|error| failed(format!("the node's id: {error}")))?;
     terms::sign(cluster.credentials(), &node_id, lifetime, order).map_err(|error| match error {
-        holdfast_orders::Error::Misuse { field, why } => Failure::new(Exit::Config, format!("{field}: {why}")),
+        holdfast_orders::Error::Misuse { field, why, .. } => Failure::new(Exit::Config, format!("{field}: {why}")),
         error => failed(error.to_string()),
     })
 }

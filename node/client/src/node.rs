@@ -85,7 +85,9 @@ impl Node {
                         }
                         // A retry may succeed, at another replica or at this one.
                         Error::Unavailable { .. } | Error::StaleTerm { .. } => {}
-                        Error::Internal(_) => return Err(Failure { cause, may_be_done: true }),
+                        Error::MayBeDone { .. } | Error::Internal(_) => {
+                            return Err(Failure { cause, may_be_done: true });
+                        }
                         Error::Refused { .. } => return Err(Failure { cause, may_be_done }),
                         Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => return Err(cause.into()),
                     }

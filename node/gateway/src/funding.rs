@@ -5,6 +5,7 @@ use holdfast_client::{Error, Pins, WalletFile, fundings, orders::terms, v1};
 use holdfast_proto::{
     fundings::{FundingId, MOST_CHANNELS},
     node,
+    rule::Rule,
 };
 use tonic::Status;
 
@@ -86,5 +87,5 @@ pub fn parse_id(text: &str) -> Result<FundingId, Status> {
 
 fn pins(call: &Call) -> Result<&Pins, Status> {
     let why = "the gateway needs the setting `pins` to check the signers' confirmation of a PSBT";
-    call.gateway.receiving.as_ref().map(|it| &*it.pins).ok_or_else(|| node::status(Error::refused("pins", why)))
+    call.gateway.receiving.as_ref().map(|it| &*it.pins).ok_or_else(|| node::status(Error::refused(Rule::Pins, why)))
 }

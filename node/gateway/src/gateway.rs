@@ -6,7 +6,7 @@ use bitcoin::Network;
 use futures::FutureExt;
 use holdfast_client::{Answer, Error, Failure, Node, Patience, Replicas, v1};
 use holdfast_lookup::Lookups;
-use holdfast_proto::{encoded::Raw, node};
+use holdfast_proto::{encoded::Raw, node, rule::Rule};
 use hyper::{body::Bytes, http::uri::PathAndQuery};
 use tokio::{
     sync::{Mutex, OnceCell},
@@ -176,7 +176,7 @@ pub fn is_certain(status: &Status) -> bool {
 /// No other leader would reach a peer whose address does not answer, so there is nothing to wait for.
 fn blame_peer(status: Status) -> Status {
     match node::is_peer_unavailable(&status) {
-        true => node::status(Error::refused(node::PEER_UNREACHABLE, status.message())),
+        true => node::status(Error::refused(Rule::PeerUnreachable, status.message())),
         false => status,
     }
 }

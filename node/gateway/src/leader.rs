@@ -6,7 +6,7 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 use bitcoin::Network;
 use futures::FutureExt;
 use holdfast_client::{Error, v1};
-use holdfast_proto::{Message, for_each_node_call, node::Word};
+use holdfast_proto::{Message, for_each_node_call, node::Word, rule::Rule};
 use hyper::body::Bytes;
 use tonic::Status;
 
@@ -88,7 +88,7 @@ impl Call {
         };
         // After lost commits, the leader refuses a lookup that it cannot answer. A client may read a refusal as "not paid".
         answer.map_err(|status| match (method, Error::from(status.clone())) {
-            ("GetPayment" | "GetInvoice", Error::Refused { rule, why }) if rule == "database-behind" => {
+            ("GetPayment" | "GetInvoice", Error::Refused { rule: Rule::DatabaseBehind, why }) => {
                 holdfast_proto::node::status(Error::unavailable(why))
             }
             _ => status,

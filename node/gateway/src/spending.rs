@@ -16,6 +16,7 @@ use holdfast_client::{
 use holdfast_proto::{
     node::{self, default_max_fee_msat, signed},
     orders::id_of_key,
+    rule::Rule,
 };
 use tonic::Status;
 
@@ -328,5 +329,5 @@ fn amount(field: &str, value: i64) -> Result<u64, Status> {
 }
 
 fn refused(why: String) -> Status {
-    node::status(Error::refused("token-limit", why))
+    node::status(Error::refused(Rule::TokenLimit, why))
 }

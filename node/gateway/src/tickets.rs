@@ -9,13 +9,11 @@ use std::{
 };
 
 use holdfast_client::v1;
+use holdfast_proto::rule::Rule;
 use tokio::sync::Notify;
 
 /// Readers wait this long for the body of a request. Their denial stops a slower one.
 const BODY_WITHIN: Duration = Duration::from_millis(500);
-
-/// The rule that refuses a call because the gateway cannot obey one of its fields.
-pub const UNSUPPORTED_FIELD: &str = "unsupported-field";
 
 /// How a call spends money. The leader has a roll call for each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +45,7 @@ impl Ticket {
     /// Has the leader refuse the call, unless it repeats one. An older gateway may have ignored the field and paid, and its
     /// client would take our own refusal for a reason to refund.
     pub fn refuse_field(&self, reason: &str) {
-        self.refusal.get_or_init(|| v1::SubmitRefusal { rule: UNSUPPORTED_FIELD.into(), reason: reason.into() });
+        self.refusal.get_or_init(|| v1::SubmitRefusal::new(Rule::UnsupportedField, reason));
     }
 
     pub fn await_body(&self) {

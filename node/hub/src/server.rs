@@ -8,6 +8,7 @@ use holdfast_proto::{
     error::Error,
     front::v1::{self, follow_response, hub_server, relay_request, relay_response},
     identity::Role,
+    rule::Rule,
     tls::{self, Credentials, PeerIdentity},
 };
 use holdfast_wire::link::{CALL_WINDOW, CONNECTION_WINDOW, Call, INSTANCE, Link, MAX_CALL_MESSAGE, Timeout, pump};
@@ -97,7 +98,7 @@ impl Service {
         let (front, charge) = (name_of(&request)?, charge_of(&request)?);
         let hub = self.hub.borrow().clone().ok_or_else(|| Error::unavailable("this replica does not lead"))?;
         // Check the caller before reading anything that it sends.
-        hub.fronts.must_not_be_cut(&front).map_err(|why| Error::refused("identity", why))?;
+        hub.fronts.must_not_be_cut(&front).map_err(|why| Error::refused(Rule::Identity, why))?;
         let Method { open, messages, exempts } = method;
         let Call { sender, receiver } = open(&*hub.charged_link(&front, Some(charge.clone())));
         let (answering, ended) = (Answering(charge.clone()), charge.ended.clone());
@@ -171,9 +172,9 @@ fn charge_of<T>(request: &Request<T>) -> Result<Arc<Charge>, Error> {
 fn name_of<T>(request: &Request<T>) -> Result<String, Error> {
     let caller = tls::peer_identity(request)?;
     if caller.role != Role::Front {
-        return Err(Error::refused("identity", format!("this port is for fronts, not for {caller}")));
+        return Err(Error::refused(Rule::Identity, format!("this port is for fronts, not for {caller}")));
     }
     let instance = request.metadata().get(INSTANCE).map(|name| Instance::new(name.to_str().unwrap_or_default()));
-    let instance = instance.transpose().map_err(|why| Error::refused("identity", why))?;
+    let instance = instance.transpose().map_err(|why| Error::refused(Rule::Identity, why))?;
     Ok(Instance::name(&caller.name, instance.as_ref()))
 }

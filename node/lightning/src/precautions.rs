@@ -7,7 +7,7 @@
 
 use std::fmt;
 
-use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error};
+use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error, rule::Rule};
 use holdfast_signer_client::{RemoteKeys, v1::GetNodeInfoResponse as Info};
 
 /// A precaution that the operator has not taken yet.
@@ -70,8 +70,8 @@ impl fmt::Display for Missing {
 impl From<Missing> for Error {
     fn from(missing: Missing) -> Self {
         let rule = match missing {
-            Missing::SeedBackup => "seed-backup",
-            Missing::WatchtowerReserve => "watchtower-reserve",
+            Missing::SeedBackup => Rule::SeedBackup,
+            Missing::WatchtowerReserve => Rule::WatchtowerReserve,
         };
         Self::refused(rule, missing.to_string())
     }

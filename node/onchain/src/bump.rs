@@ -95,10 +95,10 @@ impl Onchain {
         };
         if !is_package {
             self.mempool().must_accept(&coins.psbt).await.map_err(|error| match error {
-                Error::Misuse { field, why } if !request.chain && self.is_send(txid) => {
+                Error::Misuse { field, why, .. } if !request.chain && self.is_send(txid) => {
                     Error::misuse(field, format!("{why}; to replace all connected withdrawals at once, add --chain"))
                 }
-                Error::Misuse { field, why } => {
+                Error::Misuse { field, why, .. } => {
                     let advice = too_many_replaced(&why, &details.replaces, request.fee_rate_sat_per_vb)
                         .or_else(|| self.dropped_ancestors(&coins.psbt.unsigned_tx));
                     Error::misuse(field, why + &advice.unwrap_or_default())

@@ -29,6 +29,7 @@ use holdfast_model::{LazyList, Page};
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
+    rule::Rule,
 };
 use holdfast_requests::{
     calls::{
@@ -132,7 +133,7 @@ impl Onchain {
                 "the last {MAX_UNPAID} addresses were never paid to: pay a small amount to the newest one yourself \
                  (ListAddresses), which counts as a deposit of its owner. Never give one address to two customers"
             );
-            return Err(Error::refused("address-gap", why));
+            return Err(Error::refused(Rule::AddressGap, why));
         }
         let index = block_in_place(|| {
             self.calls.queue().with_state(|_| {

@@ -13,13 +13,12 @@ use std::{borrow::Borrow, sync::Arc, time::Duration};
 use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::Effect;
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::{
     calls::{
         mempool::Mempool,
         pending::{PendingSend, SendDetails},
     },
-    restore::GUARD_BEHIND,
     spend::NotFinal,
 };
 use holdfast_wallet::Wallet;
@@ -163,7 +162,7 @@ impl Onchain {
             Err(error) => error,
         };
         let is_unsigned = match &error {
-            Error::Refused { rule, .. } if rule == GUARD_BEHIND && !is_repeated => true,
+            Error::Refused { rule: Rule::GuardBehind, .. } if !is_repeated => true,
             Error::Refused { .. } | Error::Misuse { .. } => !self.may_be_signed(pending).await,
             _ => false,
         };

@@ -56,6 +56,7 @@ use std::{
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
 use holdfast_proto::{
     error::Error,
+    rule::Rule,
     signer::v1::{OldCopies, Progress},
 };
 use lightning::ln::types::ChannelId;
@@ -64,12 +65,10 @@ use tokio::sync::{Notify, watch};
 use self::loss::ACCEPTED_AT;
 pub use self::{
     channels::{Doubt, Forgotten, Resumption},
-    may_be_done::{GUARD_BEHIND, is_guard_behind, may_be_done},
+    may_be_done::{is_guard_behind, may_be_done},
 };
 use crate::clock::since_epoch;
 
-/// The rule that refuses requests while the node is held.
-pub const DATABASE_BEHIND: &str = "database-behind";
 /// The answer about a request that the node does not know, while a loss is undecided.
 pub const MAY_BE_LOST: &str = "the database has lost commits that may have carried this out: repeat the original \
     request, or wait for an operator to run `holdfast database decide`";
@@ -145,7 +144,7 @@ impl Restore {
     pub fn admit(&self) -> Result<(), Error> {
         // In this order, because the last peer's proof holds the node before the listening ends.
         let heard = self.must_have_heard();
-        self.why_held().map_or(heard, |why| Err(Error::refused(DATABASE_BEHIND, why)))
+        self.why_held().map_or(heard, |why| Err(Error::refused(Rule::DatabaseBehind, why)))
     }
 
     /// Explains the hold to a caller, with its remedy.
@@ -267,7 +266,7 @@ mod tests {
         work(&leader).unwrap();
         for _ in 0..2 {
             let held = Restore::load(old.clone(), signers);
-            assert!(matches!(held.admit(), Err(Error::Refused { rule, .. }) if rule == DATABASE_BEHIND));
+            assert!(matches!(held.admit(), Err(Error::Refused { rule: Rule::DatabaseBehind, .. })));
             assert_eq!((work(&held), held.lost_indexes()), (None, Some([60, 3])));
             assert_eq!((held.resumes(IDLE, false), held.doubt(&BUSY)), (Wait, Some(Doubt::Unchecked)));
         }

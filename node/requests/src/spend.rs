@@ -6,7 +6,7 @@
 //!
 //! 1. It admits the request, unless the node is [held](crate::restore) or the request is in [quarantine](crate::quarantine).
 //! 2. It runs the work with a [`Permit`]. Each function that begins to spend for a caller takes one, and nothing else makes one.
-//! 3. If records may be lost, it turns a refusal into a [`MayBeDone`].
+//! 3. If records may be lost, it turns a refusal into an [`Error::MayBeDone`].
 //!
 //! A gateway's call also waits until its failure is [final](Restore::final_failure), and so do lookups and withdrawals that
 //! fail without a caller. An operator's failed Lightning payment does not wait.
@@ -17,16 +17,12 @@
 use std::sync::Arc;
 
 use holdfast_commit::queue::CommitQueue;
-use holdfast_proto::{
-    doubt::MayBeDone,
-    error::Error,
-    node::{LATE, v1},
-};
+use holdfast_proto::{error::Error, node::v1, rule::Rule};
 
 use crate::{
     calls::committed,
-    quarantine::{QUARANTINE, Quarantine, Suspect, trail::blamed},
-    restore::{DATABASE_BEHIND, GUARD_BEHIND, Restore, may_be_done},
+    quarantine::{Quarantine, Suspect, trail::blamed},
+    restore::{Restore, may_be_done},
 };
 
 /// Admits the requests whose result the caller books, and decides what the caller hears.
@@ -68,7 +64,7 @@ impl Requests {
             }
             match outcome {
                 Err(Error::Refused { rule, why: reason }) => {
-                    Ok(v1::SubmitResponse { refusal: Some(v1::SubmitRefusal { rule, reason }), ..Default::default() })
+                    Ok(v1::SubmitResponse { refusal: Some(v1::SubmitRefusal::new(rule, reason)), ..Default::default() })
                 }
                 answer => answer,
             }
@@ -137,20 +133,20 @@ impl Restore {
     /// before the leader does. The node may also have become held during the work.
     pub fn doubt_refusal(&self, error: Error) -> Error {
         match error {
-            Error::Refused { rule, why } if rule == DATABASE_BEHIND => may_be_done(why),
-            Error::Refused { rule, why } if rule == GUARD_BEHIND => {
-                MayBeDone::new(rule, format!("the signers cannot tell whether this was carried out before: {why}"))
-                    .into()
+            // A request in quarantine may have been committed before it crashed the node.
+            Error::Refused { rule: rule @ (Rule::DatabaseBehind | Rule::Quarantine), why } => {
+                Error::MayBeDone { rule, why }
             }
-            // The request may have been committed before it crashed the node.
-            Error::Refused { rule, why } if rule == QUARANTINE => MayBeDone::new(rule, why).into(),
+            Error::Refused { rule: rule @ Rule::GuardBehind, why } => {
+                Error::may_be_done(rule, format!("the signers cannot tell whether this was carried out before: {why}"))
+            }
             error if is_refusal(&error) => self.why_held().map_or(error, may_be_done),
             error => error,
         }
     }
 }
 
-/// Why a client must not refund a failure yet. As an [`Error`], a hold becomes a [`MayBeDone`].
+/// Why a client must not refund a failure yet. As an [`Error`], a hold becomes an [`Error::MayBeDone`].
 #[derive(Debug)]
 pub enum NotFinal {
     /// No signer has recorded the failure, or the search has failed.
@@ -178,14 +174,14 @@ impl From<NotFinal> for Error {
 
 /// Whether the client will conclude from this error that its call pays nothing.
 pub fn is_denial(error: &Error) -> bool {
-    // Only the gateway hears `LATE`, and may find that its call came in time.
-    is_refusal(error) && !matches!(error, Error::Refused { rule, .. } if rule == LATE)
+    // Only the gateway hears of a late call, and may find that it came in time.
+    is_refusal(error) && !matches!(error, Error::Refused { rule: Rule::Late, .. })
 }
 
 fn is_refusal(error: &Error) -> bool {
     match error {
         Error::Refused { .. } | Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => true,
-        Error::StaleTerm { .. } | Error::Unavailable { .. } | Error::Internal(_) => false,
+        Error::StaleTerm { .. } | Error::Unavailable { .. } | Error::MayBeDone { .. } | Error::Internal(_) => false,
     }
 }
 

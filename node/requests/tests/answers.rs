@@ -14,12 +14,7 @@ use std::{cell::Cell, sync::Arc};
 
 use holdfast_commit::kv::BufferedKv;
 use holdfast_hub::Relation;
-use holdfast_proto::{
-    doubt::{KEY_IN_USE, MayBeDone},
-    error::Error,
-    node::{LATE, v1},
-    signer::v1::OldCopies,
-};
+use holdfast_proto::{error::Error, node::v1, rule::Rule, signer::v1::OldCopies};
 use holdfast_requests::{
     metrics::NodeMetrics,
     quarantine::{Quarantine, Suspect},
@@ -224,34 +219,31 @@ fn result(name: &str) -> Answer {
         "failed-part" => {
             Ok(v1::SubmitResponse { failed_part: Some(Default::default()), ..payment(v1::PaymentStatus::Pending) })
         }
-        "order" | "database-behind" | "guard-behind" | "quarantine" => Err(Error::refused(name, why)),
-        "late" => Err(Error::refused(LATE, why)),
+        "order" | "late" | "database-behind" | "guard-behind" | "quarantine" => Err(Error::refused(name, why)),
         "misuse" => Err(Error::misuse("amount_sat", why)),
         "not-found" => Err(Error::NotFound(why.into())),
         "exists" => Err(Error::AlreadyExists(why.into())),
         "stale" => Err(Error::StaleTerm { newest: 2 }),
         "unavailable" => Err(Error::unavailable(why)),
         "bug" => Err(Error::Internal(why.into())),
-        "doubt" => Err(MayBeDone::new(KEY_IN_USE, why).into()),
+        "doubt" => Err(Error::may_be_done(Rule::KeyInUse, why)),
         _ => panic!("no result is named {name}"),
     }
 }
 
 fn describe(answer: &Answer, result: &Answer) -> &'static str {
-    let doubt = answer.as_ref().err().and_then(MayBeDone::in_error);
-    match (answer, result, doubt.as_ref().map(MayBeDone::rule)) {
+    match (answer, result) {
         _ if answer == result => "same",
-        (Ok(answer), Err(Error::Refused { rule, why }), _) if *answer == refusal(rule, why) => "refusal",
-        (.., Some("database-behind")) => "lost",
-        (.., Some("guard-behind")) => "guard",
-        (.., Some("quarantine")) => "aside",
-        (Err(Error::Refused { rule, .. }), ..) if rule == "database-behind" => "behind",
-        (Err(Error::Unavailable { .. }), ..) => "retry",
+        (Ok(answer), Err(Error::Refused { rule, why })) if *answer == refusal(*rule, why) => "refusal",
+        (Err(Error::MayBeDone { rule: Rule::DatabaseBehind, .. }), _) => "lost",
+        (Err(Error::MayBeDone { rule: Rule::GuardBehind, .. }), _) => "guard",
+        (Err(Error::MayBeDone { rule: Rule::Quarantine, .. }), _) => "aside",
+        (Err(Error::Refused { rule: Rule::DatabaseBehind, .. }), _) => "behind",
+        (Err(Error::Unavailable { .. }), _) => "retry",
         _ => "something else",
     }
 }
 
-fn refusal(rule: &str, reason: &str) -> v1::SubmitResponse {
-    let refusal = Some(v1::SubmitRefusal { rule: rule.into(), reason: reason.into() });
-    v1::SubmitResponse { refusal, ..Default::default() }
+fn refusal(rule: Rule, reason: &str) -> v1::SubmitResponse {
+    v1::SubmitResponse { refusal: Some(v1::SubmitRefusal::new(rule, reason)), ..Default::default() }
 }

@@ -26,6 +26,7 @@ use holdfast_proto::{
         Word, count, duration, signed, timestamp, unix_ms,
         v1::{self, list_payments_request::Start},
     },
+    rule::Rule,
     scope::Scope,
 };
 use holdfast_requests::{
@@ -34,7 +35,7 @@ use holdfast_requests::{
         parse::{hash, time},
     },
     gateways,
-    restore::{DATABASE_BEHIND, MAY_BE_LOST, Restore},
+    restore::{MAY_BE_LOST, Restore},
 };
 
 use super::{Replica, Role, members};
@@ -212,7 +213,7 @@ impl Backend for Replica {
                 key_use::must_not_be_withdrawal(&*self.reader, &request.idempotency_key).await?;
                 self.may_deny().await?;
                 if self.node().is_some_and(|node| node.restore().is_undecided()) {
-                    return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
+                    return Err(Error::refused(Rule::DatabaseBehind, MAY_BE_LOST));
                 }
             }
             return row
@@ -243,7 +244,7 @@ impl Backend for Replica {
             self.may_deny().await?;
             if !is_inbound && let Some(node) = self.node() {
                 if row.is_none() && node.restore().is_undecided() {
-                    return Err(Error::refused(DATABASE_BEHIND, MAY_BE_LOST));
+                    return Err(Error::refused(Rule::DatabaseBehind, MAY_BE_LOST));
                 }
                 if node.restore().may_lack_payments() {
                     // An error would fail each list and stream that has the old failure.

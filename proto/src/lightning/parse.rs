@@ -166,7 +166,7 @@ pub(super) fn each<W, T>(field: &str, list: &[W], parse: impl Fn(&W) -> Result<T
 /// Puts `path` in front of the field that an error names.
 pub(super) fn within(path: &str, error: Error) -> Error {
     match error {
-        Error::Misuse { field, why } => Error::misuse(format!("{path}{field}"), why),
+        Error::Misuse { field, why, .. } => Error::misuse(format!("{path}{field}"), why),
         other => other,
     }
 }

@@ -30,7 +30,7 @@ use super::{
     credentials::Credentials,
     verify,
 };
-use crate::{error::Error, identity::Identity};
+use crate::{error::Error, identity::Identity, rule::Rule};
 
 /// Accepts connections until the stream is dropped. Pass it to tonic's `serve_with_incoming_shutdown`. Call this on a
 /// tokio runtime.
@@ -64,7 +64,7 @@ pub struct PeerIdentity(pub Identity);
 pub fn peer_identity<T>(request: &tonic::Request<T>) -> Result<Identity, Error> {
     match request.extensions().get::<PeerIdentity>() {
         Some(PeerIdentity(identity)) => Ok(identity.clone()),
-        None => Err(Error::refused("identity", "the connection carries no identity")),
+        None => Err(Error::refused(Rule::Identity, "the connection carries no identity")),
     }
 }
 

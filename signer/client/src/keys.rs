@@ -25,6 +25,7 @@ use bitcoin::{
 use holdfast_proto::{
     error::Error,
     lightning::{CommitmentNumber, made_after_losses, parameters_to_ldk, parse, spendable_to_wire},
+    rule::Rule,
     signer::v1::{self, sign_gossip_request::Message as Gossip},
     signers::ECDHS_AT_ONCE,
     tls::Credentials,
@@ -241,7 +242,7 @@ impl RemoteKeys {
         let answer = off_the_workers(|| self.0.session.transport().connect_blocks(request));
         metrics.answered(CALL, started.elapsed());
         if let Err(Error::Refused { rule, .. }) = &answer {
-            metrics.refused(CALL, rule);
+            metrics.refused(CALL, rule.name());
         }
         answer
     }
@@ -270,7 +271,7 @@ impl RemoteKeys {
         let request = v1::ApproveRequest { term: self.0.session.term, order, what, invoice, spare_msat, note };
         match self.attempt("approve", |signer| signer.approve(request.clone())) {
             // This replica was revoked. An error would fail a payment that the next leader can make.
-            Err(Error::Refused { rule, why }) if rule == "identity" => {
+            Err(Error::Refused { rule: Rule::Identity, why }) => {
                 self.0.session.end(crate::Fatal::Refused { call: "approve", why: format!("rule identity: {why}") })
             }
             answer => answer.map(drop),

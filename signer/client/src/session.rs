@@ -12,7 +12,7 @@ use std::{
 };
 
 use holdfast_ops::{progress, trace::TARGET};
-use holdfast_proto::{absence::LISTENING, error::Error, signer::v1, signers::LIMIT_RULES, tls::Credentials};
+use holdfast_proto::{error::Error, rule::Rule, signer::v1, tls::Credentials};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
 
@@ -134,19 +134,20 @@ impl Session {
     pub(crate) fn refusal(&self, call: &'static str, error: Error, was_reported: impl FnOnce() -> bool) -> Refused {
         match error {
             Error::StaleTerm { newest } => self.end(Fatal::StaleTerm { newest }),
-            Error::Refused { rule, why } if rule == "identity" => {
+            Error::Refused { rule: Rule::Identity, why } => {
                 self.end(Fatal::Refused { call, why: format!("rule identity: {why}") })
             }
             // The signer does not know our term, because it has another guard or an older copy. That says nothing about
             // the channel, and an `Err` could close it.
-            Error::Misuse { field, why } if field == "term" => {
+            Error::Misuse { field, why, .. } if field == "term" => {
                 self.end(Fatal::Refused { call, why: format!("term: {why}") })
             }
             error if must_wait(call, &error) => self.end(Fatal::Deadline { call, why: error.to_string() }),
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
             error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
-            Error::Refused { rule, why } if rule == PENALTY_DEFERRED || rule == LISTENING => self.defer(call, why),
+            // The signers' watchtower punishes first, or they wait for the peers. LDK asks again.
+            Error::Refused { rule: Rule::PenaltyDeferred | Rule::Listening, why } => self.defer(call, why),
             // An operator may still give it a pass. LDK asks again until then.
             error if call == "sign_counterparty_commitment" || exceeds_limit(&error) => {
                 if !was_reported() {
@@ -184,7 +185,7 @@ impl Session {
         call: &'static str,
         attempt: impl Fn(&dyn Transport) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let is_early = |error: &Error| matches!(error, Error::Refused { rule, .. } if rule == LISTENING);
+        let is_early = |error: &Error| matches!(error, Error::Refused { rule: Rule::Listening, .. });
         self.repeat_while(call, |error| is_undecided(error) || is_early(error), attempt)
     }
 
@@ -228,9 +229,9 @@ impl Session {
         });
         self.metrics.answered(call, started.elapsed());
         if let Err(Error::Refused { rule, .. }) = &result
-            && ![holdfast_proto::quorum::PENDING, PENALTY_DEFERRED, LISTENING].contains(&rule.as_str())
+            && !matches!(rule, Rule::ApprovalPending | Rule::PenaltyDeferred | Rule::Listening)
         {
-            self.metrics.refused(call, rule);
+            self.metrics.refused(call, rule.name());
         }
         result
     }
@@ -243,9 +244,6 @@ impl Session {
         }
     }
 }
-
-/// The signers' watchtower punishes first. LDK asks again, in case that fails.
-const PENALTY_DEFERRED: &str = "penalty-deferred";
 
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 /// Short, so that payments continue soon after the signer is back.
@@ -261,7 +259,11 @@ pub(crate) fn must_wait(call: &str, error: &Error) -> bool {
 fn is_undecided(error: &Error) -> bool {
     match error {
         // Signers never return `NotFound` or `AlreadyExists`, so neither is a decision.
-        Error::Unavailable { .. } | Error::Internal(_) | Error::NotFound(_) | Error::AlreadyExists(_) => true,
+        Error::Unavailable { .. }
+        | Error::MayBeDone { .. }
+        | Error::Internal(_)
+        | Error::NotFound(_)
+        | Error::AlreadyExists(_) => true,
         Error::Refused { .. } | Error::StaleTerm { .. } | Error::Misuse { .. } => false,
     }
 }
@@ -269,17 +271,17 @@ fn is_undecided(error: &Error) -> bool {
 /// Whether a rule with a limit has refused the request. If the request is malformed too, no pass helps, and the channel
 /// waits as it does when the operator gives none.
 pub(crate) fn exceeds_limit(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule, .. } if LIMIT_RULES.contains(&rule.as_str()))
+    matches!(error, Error::Refused { rule, .. } if rule.has_limit())
 }
 
 /// An operator has paused signing.
 pub(crate) fn is_paused(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule, .. } if rule == "paused")
+    matches!(error, Error::Refused { rule: Rule::Paused, .. })
 }
 
 /// The guard has lost records. An operator can repair it.
 pub(crate) fn is_behind(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule, .. } if rule == "guard-behind")
+    matches!(error, Error::Refused { rule: Rule::GuardBehind, .. })
 }
 
 /// Whether a refusal concerns all channels, so that closing one is no remedy.

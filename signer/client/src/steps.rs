@@ -482,7 +482,7 @@ impl Turn<'_> {
             Err(error @ (Error::Refused { .. } | Error::Misuse { .. })) => {
                 tracing::error!(call, %error, "the signer refused what LDK has accepted");
                 if let Error::Refused { rule, .. } = &error {
-                    self.steps.session.metrics.refused(call, rule);
+                    self.steps.session.metrics.refused(call, rule.name());
                 }
                 let is_commitment = fact.commitment().is_some();
                 state.unaccepted.extend(is_commitment.then_some(fact.channel));

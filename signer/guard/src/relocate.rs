@@ -261,7 +261,7 @@ mod tests {
 
         relocate(&old, &new, ["old", "new"]);
         let refused = close_signed(&running, 3).unwrap_err();
-        assert!(matches!(&refused, Error::Refused { rule, .. } if rule == "guard-behind"), "{refused}");
+        assert!(matches!(&refused, Error::Refused { rule, .. } if rule.name() == "guard-behind"), "{refused}");
         assert!(running.impairment().unwrap().contains("was moved to new"));
     }
 

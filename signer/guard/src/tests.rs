@@ -106,7 +106,7 @@ fn validate(number: u64) -> Step {
 
 pub(super) fn rule(result: Result<(), Error>) -> String {
     match result {
-        Err(Error::Refused { rule, .. }) => rule,
+        Err(Error::Refused { rule, .. }) => rule.to_string(),
         other => panic!("{other:?} is not a refusal"),
     }
 }

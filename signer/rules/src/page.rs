@@ -2,7 +2,7 @@
 
 use std::{env, fs, path::Path};
 
-use super::{Blocks, Rule, RulesConfig, TOPICS, ledger::cost::EXPIRY_DELTA};
+use super::{Blocks, Rule, RulesConfig, ledger::cost::EXPIRY_DELTA};
 use crate::limits::MOST_BLOCKS;
 
 /// `HOLDFAST_WRITE_DOCS=1` writes the page.
@@ -20,10 +20,10 @@ signer checks](../explanation/signer.md) explains how the rules work together.
 allowance** is what a replica may pay without an order. Several rules share it: they refuse only what costs more than is left
 of it. By default it is 5 % of the daily loss limit. [You can change it](../how-to/limits.md).
 
-*Generated from `signer/rules/src/lib.rs`. Edit that file, not this page.*
+*Generated from `proto/src/rule.rs`. Edit that file, not this page.*
 ",
     );
-    for (topic, rules) in TOPICS {
+    for (topic, rules) in Rule::TOPICS {
         page += &format!("\n## {topic}\n\n| rule | refuses | limit |\n|---|---|---|\n");
         for (rule, refuses) in *rules {
             page += &format!("| `{rule}` | {} | {} |\n", refuses.trim(), limit(*rule));

@@ -23,10 +23,7 @@ pub type Passes<'a> = &'a dyn Fn(&Pass) -> bool;
 impl Pass {
     /// Refuses, and says how to give this pass.
     pub fn refuse<T>(&self, rule: Rule, why: impl fmt::Display) -> Result<T, Refusal> {
-        debug_assert!(
-            holdfast_proto::signers::LIMIT_RULES.contains(&rule.name()),
-            "replicas would not wait for {rule}"
-        );
+        debug_assert!(rule.has_limit(), "replicas would not wait for {rule}");
         let (sat, id) = (self.msat.div_ceil(1000), self.purpose);
         rule.refuse(format!("{why}: to override this once, run `{ALLOW_COMMAND} {sat}sat {id}`"))
     }

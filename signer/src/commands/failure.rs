@@ -91,7 +91,11 @@ impl From<Error> for Failure {
         let exit = match error {
             Error::Unavailable { .. } => Exit::Unavailable,
             Error::Refused { .. } | Error::StaleTerm { .. } => Exit::NoPermission,
-            Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) | Error::Internal(_) => Exit::Software,
+            Error::Misuse { .. }
+            | Error::NotFound(_)
+            | Error::AlreadyExists(_)
+            | Error::MayBeDone { .. }
+            | Error::Internal(_) => Exit::Software,
         };
         Self::new(exit, error)
     }

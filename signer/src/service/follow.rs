@@ -33,7 +33,7 @@ impl SignerCore {
         let view = self.guard.look_first(|draft| draft.chain().clone());
         let Some(first) = next_block(&view, bitcoind, tip)? else { return Ok(true) };
         if let Some(why) = self.guard.with_priority(|| self.guard.impairment()) {
-            return Err(Error::refused(Rule::GuardBehind.name(), why));
+            return Err(Error::refused(Rule::GuardBehind, why));
         }
         let last = first + if first <= view.height { BLOCKS + HEADERS } else { BLOCKS } - 1;
         let mut blocks = vec![];
@@ -93,5 +93,5 @@ fn next_block(view: &ChainView, bitcoind: &Bitcoind, tip: &Tip) -> Result<Option
         return Ok(Some(next));
     };
     let remedy = "use another bitcoind, or run `holdfast-signer guard reset-chain`";
-    Err(Error::refused(Rule::Chain.name(), format!("{why}: {remedy}")))
+    Err(Error::refused(Rule::Chain, format!("{why}: {remedy}")))
 }

@@ -252,7 +252,7 @@ impl Metrics {
         let build = Info::new([("version", env!("CARGO_PKG_VERSION"))]);
         registry.register("build", "The signer's version", build);
         // A rule that never refused shows as zero.
-        for rule in Rule::ALL {
+        for rule in Rule::OF_SIGNER {
             drop(refusals.get_or_create(&RuleLabel { rule: rule.name().into() }));
         }
         Self {
@@ -317,7 +317,7 @@ impl Metrics {
 
     /// The rules that refused something, and how often.
     pub(super) fn refusals(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        Rule::ALL
+        Rule::OF_SIGNER
             .iter()
             .map(|rule| (rule.name(), self.refusals.get_or_create(&RuleLabel { rule: rule.name().into() }).get()))
             .filter(|(_, count)| *count > 0)

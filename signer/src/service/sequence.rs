@@ -173,7 +173,7 @@ impl SignerCore {
 }
 
 pub(super) fn is_refused_by(error: &Error, expected: Rule) -> bool {
-    matches!(error, Error::Refused { rule, .. } if rule == expected.name())
+    matches!(error, Error::Refused { rule, .. } if *rule == expected)
 }
 
 impl<'a> Call<'a> {

@@ -321,7 +321,7 @@ impl SignerCore {
                     tracing::info!(call, lasted_ms = lasted.as_millis() as u64, "answered again");
                 }
             }
-            Some(Error::Refused { rule, why }) => refused(rule, why),
+            Some(Error::Refused { rule, why }) => refused(rule.name(), why),
             Some(Error::StaleTerm { newest }) => refused(Rule::Term.name(), &format!("the newest term is {newest}")),
             Some(error @ Error::Misuse { .. }) => tracing::warn!(call, %caller, %subject, %error, "not answered"),
             Some(error) => {

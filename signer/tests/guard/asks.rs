@@ -189,7 +189,7 @@ fn is_stoppable(step: &Step) -> bool {
 impl From<Error> for Answer {
     fn from(error: Error) -> Self {
         match error {
-            Error::Refused { rule, .. } => Self::Refused(rule),
+            Error::Refused { rule, .. } => Self::Refused(rule.to_string()),
             Error::StaleTerm { newest } => Self::Stale(newest),
             Error::Misuse { .. } => Self::Misuse,
             other => panic!("{other}"),

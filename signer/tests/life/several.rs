@@ -107,7 +107,7 @@ fn a_node_moves_to_two_signers_and_back_to_one() {
     assert!(stdout(&limited).contains("7000sat"), "{}", stderr(&limited));
     let revoked = site.operate(&["second"], &["revoke", "replica/r"]);
     assert!(stdout(&revoked).contains("New certificates with this name are refused as well"), "{}", stderr(&revoked));
-    assert!(matches!(site.announce("first", 7), Err(Error::Refused { rule, .. }) if rule == "identity"));
+    assert!(matches!(site.announce("first", 7), Err(Error::Refused { rule, .. }) if rule.name() == "identity"));
     assert!(site.operate(&["first"], &["revoke", "replica/r", "--undo"]).status.success());
     let limits = site.operate(&["first"], &["limits", "show"]);
     assert!(stdout(&limits).contains("7000sat"), "{}", stderr(&limits));

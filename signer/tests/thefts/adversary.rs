@@ -511,7 +511,7 @@ impl Adversary {
     fn note(&mut self, what: impl Debug, done: Result<(), Error>) -> bool {
         let result = match &done {
             Ok(()) => "done",
-            Err(Error::Refused { rule, .. }) => rule,
+            Err(Error::Refused { rule, .. }) => rule.name(),
             Err(Error::Internal(why)) => panic!("{why}"),
             Err(_) => "impossible",
         };

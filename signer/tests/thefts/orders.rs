@@ -8,7 +8,6 @@ use holdfast_proto::{
     Message,
     error::Error,
     orders,
-    quorum::PENDING,
     signer::v1::{self, approve_request::What, give_up::Payee, order::What as Ordered},
     tls::Credentials,
 };
@@ -18,7 +17,7 @@ use holdfast_signer::rules::{channel::Bytes, orders::Purpose};
 use super::{
     bound::{BTC, bounded, replica, sign_funding, unfunded},
     quorum::{Treasury, payout},
-    script::{Thief, hash_of, stopped_by},
+    script::{PENDING, Thief, hash_of, stopped_by},
     world::{PayeesInvoice, World},
 };
 

@@ -7,7 +7,7 @@ use holdfast_orders::terms;
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
-    quorum::{ApprovalKey, Ballot, FileKey, PENDING, digest},
+    quorum::{ApprovalKey, Ballot, FileKey, digest},
     signer::v1::{self, order::What},
     signers::pass_id,
 };
@@ -18,7 +18,7 @@ use holdfast_signer::{
 
 use super::{
     bound::{BOUND, BTC, bounded, replica},
-    script::{deposit, stopped_by, try_core_with},
+    script::{PENDING, deposit, stopped_by, try_core_with},
     wallet::stranger,
     world::World,
 };

@@ -2,12 +2,12 @@
 
 use bitcoin::{Amount, TxOut};
 use holdfast_orders::terms;
-use holdfast_proto::{error::Error, quorum::PENDING, signer::v1};
+use holdfast_proto::{error::Error, signer::v1};
 
 use super::{
     bound::{BTC, replica},
     quorum::{Treasury, payout},
-    script::{deposit, stopped_by},
+    script::{PENDING, deposit, stopped_by},
     totals::{self, assert_left, set_revoked},
     wallet::stranger,
     world::World,

@@ -141,6 +141,9 @@ impl Thief {
         self.operate(async |mut signer| signer.set_limits(limits).await).unwrap();
     }
 
+    /// The rule of a request that waits for approvers.
+    pub const PENDING: &str = "approval-pending";
+
     /// Asserts that this rule has refused a request. Then an operator gives the pass that the refusal names.
     #[track_caller]
     pub fn pass(&self, rule: &str, refused: Result<(), Error>) {
@@ -424,7 +427,7 @@ pub fn hash_of(payment: u8) -> Vec<u8> {
 #[track_caller]
 pub fn stopped_by<T>(rule: &str, result: Result<T, Error>) {
     match result {
-        Err(Error::Refused { rule: refused_by, why }) => assert_eq!(refused_by, rule, "{why}"),
+        Err(Error::Refused { rule: refused_by, why }) => assert_eq!(refused_by.name(), rule, "{why}"),
         Err(error) => panic!("not refused by {rule}: {error}"),
         Ok(_) => panic!("not refused by {rule}: the signer has agreed"),
     }

@@ -6,17 +6,13 @@ use bitcoin::{
     hashes::{Hash, sha256},
     secp256k1::{Secp256k1, SecretKey},
 };
-use holdfast_proto::{
-    error::Error,
-    quorum::{PENDING, REFUSED},
-    signer::v1,
-};
+use holdfast_proto::{error::Error, signer::v1};
 use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
 use super::{
     bound::{BOUND, BTC, as_installed, may_forward, often, replica, set_bound, used_sat, with_many_places},
     quorum::Treasury,
-    script::{hash_of, stopped_by},
+    script::{PENDING, hash_of, stopped_by},
     world::{OURS, THEIRS, World},
 };
 
@@ -260,7 +256,7 @@ fn nobody_is_asked_to_approve_an_invoice_that_expires_during_the_delay() {
             &treasury.order("alice", v1::Order { what, invoice: invoice.unwrap().to_string(), ..Default::default() }),
         )
     };
-    stopped_by(REFUSED, show(BTC, 1));
+    stopped_by("quorum", show(BTC, 1));
     assert_eq!(treasury.waiting().len(), 0);
     stopped_by(PENDING, show(BTC, 3));
     // A tier admits this much without a delay.

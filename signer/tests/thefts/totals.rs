@@ -5,7 +5,6 @@ use holdfast_orders::terms;
 use holdfast_proto::{
     Message,
     error::Error,
-    quorum::PENDING,
     signer::v1::{self, approve_request, order::What},
 };
 
@@ -13,7 +12,7 @@ use super::{
     bound::{BTC, replica, set_bound},
     channel::Htlc,
     quorum::{Treasury, operator, payout},
-    script::{IN, OUT, hash_of, stopped_by},
+    script::{IN, OUT, PENDING, hash_of, stopped_by},
     world::{FEE_LIMIT_SAT, PayeesInvoice, World},
 };
 

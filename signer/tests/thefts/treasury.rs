@@ -9,7 +9,7 @@ use bitcoin::{
 };
 use holdfast_orders::terms;
 use holdfast_proto::{
-    quorum::{Ballot, PENDING},
+    quorum::Ballot,
     signer::v1::{self, order::What},
 };
 use holdfast_signer::rules::{RulesConfig, cold::ColdWallet};
@@ -19,7 +19,7 @@ use super::{
     channel::secp,
     cold,
     quorum::{Treasury, operator, payout},
-    script::{core_with, stopped_by},
+    script::{PENDING, core_with, stopped_by},
     world::Live,
 };
 use crate::guard_postgres::fresh::postgres;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use holdfast_proto::{
     error::Error,
     identity::{Identity, Role},
+    rule::Rule,
     tls::peer_identity,
 };
 use holdfast_sealed::v1::{self, output, show_request::What, warden_server::Warden};
@@ -23,7 +24,7 @@ impl Calls {
     fn any_operator<T>(&self, request: &Request<T>) -> Result<Identity, Error> {
         match peer_identity(request)? {
             caller if caller.role == Role::Operator => Ok(caller),
-            caller => Err(Error::refused("identity", format!("{caller} is no operator"))),
+            caller => Err(Error::refused(Rule::Identity, format!("{caller} is no operator"))),
         }
     }
 
@@ -31,7 +32,9 @@ impl Calls {
         let caller = self.any_operator(request)?;
         match self.0.settings.signer.operators.as_ref().is_none_or(|names| names.contains(&caller.name)) {
             true => Ok(caller),
-            false => Err(Error::refused("identity", format!("{} is not among the image's `operators`", caller.name))),
+            false => {
+                Err(Error::refused(Rule::Identity, format!("{} is not among the image's `operators`", caller.name)))
+            }
         }
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_sealed::v1::{self, output, task::What};
 use holdfast_signer::{guard::GuardConfig, private_file};
 use prost::Message;
@@ -18,7 +18,7 @@ use crate::{
 impl Machine {
     /// The quorum has vouched for the new machine's fingerprint, by approving a task that contains its attestation.
     pub async fn hand_over(&self, nonce: &[u8; 32], new: &v1::Attestation, listener: &Listener) -> Result<u32, Error> {
-        let refused = |why: &str| Error::refused("sealed", format!("the new machine gets no seed: {why}"));
+        let refused = |why: &str| Error::refused(Rule::Sealed, format!("the new machine gets no seed: {why}"));
         if matches!(self.settings.signer.guard, GuardConfig::Embedded) {
             return Err(refused("several signers need a guard in Postgres"));
         }

@@ -12,6 +12,7 @@ use std::{
 use holdfast_proto::{
     error::Error,
     identity::Role,
+    rule::Rule,
     tls::{self, Credentials},
 };
 use holdfast_sealed::{quote::Release, v1};
@@ -148,7 +149,7 @@ impl Machine {
                 "a machine takes a seed only in the boot that has created its encrypted disk: prepare the disk again"
             }
         };
-        Err(Error::refused("sealed", why))
+        Err(Error::refused(Rule::Sealed, why))
     }
 
     pub fn set_certificate(&self, pem: &str) -> Result<(), Error> {

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, fs};
 
-use holdfast_proto::{error::Error, quorum::REFUSED};
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_sealed::v1::{self, output, task::What};
 use holdfast_signer::{
     private_file::{self, SecretText},
@@ -82,7 +82,7 @@ impl Machine {
             let (given, missing) = (names.len(), Vec::from_iter(missing).join(", "));
             let why =
                 format!("the task has {given} of {needed} approvals: ask {missing} for `holdfast sealed approve`");
-            return Err(Error::refused(REFUSED, why));
+            return Err(Error::refused(Rule::Quorum, why));
         }
         tracing::warn!(task = parsed.1.describe(), approvers = names.join("+"), "a task has its quorum");
         Ok(parsed)
@@ -101,7 +101,7 @@ impl Machine {
         } else {
             return Ok((id, what));
         };
-        Err(Error::refused(REFUSED, why))
+        Err(Error::refused(Rule::Quorum, why))
     }
 
     async fn back_up(&self, listener: &Listener) -> Result<u32, Error> {

@@ -141,7 +141,7 @@ fn only_operators_get_in_and_only_the_listed_ones_change_anything() {
     let ask =
         async { connect(&site, &machine, "replica-a").await.attest(v1::AttestRequest { nonce: vec![1; 32] }).await };
     let error = Error::from(runtime.block_on(ask).unwrap_err());
-    assert!(matches!(&error, Error::Refused { rule, .. } if rule == "identity"), "{error}");
+    assert!(matches!(&error, Error::Refused { rule, .. } if rule.name() == "identity"), "{error}");
 }
 
 #[test]

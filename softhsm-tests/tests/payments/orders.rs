@@ -93,7 +93,7 @@ async fn p4_more_than_the_allowance_leaves_only_if_an_operator_has_ordered_it() 
             let payment = Payment { payment_hash: hash.clone(), amount_msat: LARGE_MSAT };
             let what = approve_request::What::Payment(payment);
             match thief.approve(scene.signer(), order.clone(), what).await {
-                Err(Error::Refused { rule, .. }) if rule == "payment-covered" => Ok(Probe::Ready(())),
+                Err(Error::Refused { rule, .. }) if rule.name() == "payment-covered" => Ok(Probe::Ready(())),
                 Err(error) => Err(error.into()),
                 Ok(()) => bail!("the signer has approved the order again"),
             }
@@ -188,7 +188,7 @@ async fn sign_terms(scene: &Scene, terms: Order) -> Result<SignedOrder> {
 /// The explanation of a refusal.
 fn refused<T: std::fmt::Debug>(answer: Result<T, Status>, by: &str) -> String {
     match answer.map_err(Error::from) {
-        Err(Error::Refused { rule, why }) if rule == by => why,
+        Err(Error::Refused { rule, why }) if rule.name() == by => why,
         other => panic!("{other:?} is not a refusal by {by}"),
     }
 }

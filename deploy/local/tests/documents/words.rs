@@ -71,7 +71,7 @@ const EXCEPTIONS: &[Exception] = &[
     Exception {
         within: "node/",
         text: "the coins that may be spent have only",
-        reason: "gateways recognise this refusal by its words, also those of version 0.9",
+        reason: "gateways of version 0.9 recognise this refusal by its words",
     },
     Exception {
         within: "node/gateway/src/commands/token.rs",

@@ -36,7 +36,7 @@ async fn an_operator_may_do_everything_and_a_replica_may_ask_who_leads() {
             client.pay_invoice(v1::PayInvoiceRequest::default()).await.map(drop).unwrap_err(),
         ] {
             assert_eq!(status.code(), Code::PermissionDenied);
-            assert!(matches!(Error::from(status), Error::Refused { rule, .. } if rule == "identity"));
+            assert!(matches!(Error::from(status), Error::Refused { rule, .. } if rule.name() == "identity"));
         }
     }
 }

@@ -10,11 +10,11 @@ use holdfast_input::value::pasted;
 use holdfast_ops::exit::Exit;
 use holdfast_orders::payee::{Lookup, Payee, bolt12_bytes};
 use holdfast_proto::{
-    doubt::KEY_IN_USE,
     node::{
         self, default_max_fee_msat, signed,
         v1::{self, PaymentDirection, PaymentStatus},
     },
+    rule::Rule,
 };
 use serde_json::{Value, json};
 
@@ -374,7 +374,7 @@ fn spellings(payee: &str, offer: Option<&str>, msat: i64) -> Spellings {
 
 /// Whether the node says that the key belongs to another request.
 pub(super) fn is_of_key(failure: &Failure) -> bool {
-    failure.rule() == Some(KEY_IN_USE) || failure.field.as_deref() == Some("idempotency_key")
+    failure.rule() == Some(Rule::KeyInUse) || failure.field.as_deref() == Some("idempotency_key")
 }
 
 fn question(decoded: &Value, name: &str, amount: Option<Amount>, max_fee: Option<Amount>) -> String {

@@ -192,8 +192,8 @@ fn signer(endpoint: &str, answer: &Result<GetStatusResponse, Error>) -> Value {
 
 pub fn failure(error: Error) -> Failure {
     match error {
-        Error::Misuse { field, why } => Failure::new(Exit::Data, format!("{field}: {why}")),
-        Error::Refused { rule, why } => Failure::refused(&rule, &why),
+        Error::Misuse { field, why, .. } => Failure::new(Exit::Data, format!("{field}: {why}")),
+        Error::Refused { rule, why } => Failure::refused(rule, &why),
         Error::Unavailable { what, .. } => Failure::new(Exit::Unavailable, what)
             .hint("a signer must be reachable from this machine: see its `listen` in machines.toml (or in a handwritten signer.toml)"),
         error => Failure::new(Exit::Software, error.to_string()),

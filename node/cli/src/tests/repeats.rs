@@ -1,5 +1,6 @@
 //! Idempotency keys, and calls whose answer is lost.
 
+use holdfast_proto::rule::Rule;
 use tokio::{net::TcpListener, time::timeout};
 
 use super::*;
@@ -57,7 +58,7 @@ async fn only_quick_calls_are_given_up_on() {
 
 #[tokio::test]
 async fn a_request_that_waits_for_approval_has_not_failed_when_no_replica_leads() {
-    let trouble = Some(holdfast_proto::error::Error::refused(holdfast_proto::quorum::PENDING, "it needs two"));
+    let trouble = Some(holdfast_proto::error::Error::refused(Rule::ApprovalPending, "it needs two"));
     let trust = Trust::new();
     let Dying { endpoint, asked, replica } = Dying::with(&trust, Fake { trouble, ..Fake::leading() });
     let stops = async {
@@ -73,7 +74,7 @@ async fn a_request_that_waits_for_approval_has_not_failed_when_no_replica_leads(
 
 #[tokio::test]
 async fn a_payment_that_lost_commits_may_have_made_has_an_unknown_outcome() {
-    let trouble = Some(holdfast_proto::doubt::MayBeDone::new("database-behind", "it may be paid").into());
+    let trouble = Some(holdfast_proto::error::Error::may_be_done("database-behind", "it may be paid"));
     let trust = Trust::new();
     let (endpoint, _stop) = trust.start(Fake { trouble, ..Fake::leading() }).await;
     let failure = outwait(&trust, &[&endpoint], &["pay", "lnbcrt1x", "--idempotency-key", "k1"]).await;

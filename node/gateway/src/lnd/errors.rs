@@ -1,6 +1,7 @@
 //! Errors in LND's terms.
 
 use holdfast_client::Error;
+use holdfast_proto::error::WalletRefusal;
 use tonic::{Code, Status};
 
 /// Our names of fields in errors, and LND's.
@@ -16,7 +17,7 @@ const FIELDS: [(&str, &str); 5] = [
 /// FAILED_PRECONDITION.
 pub fn status(status: Status) -> Status {
     let code = if status.code() == Code::FailedPrecondition { Code::PermissionDenied } else { status.code() };
-    if let Error::Misuse { field, why } = Error::from(status.clone())
+    if let Error::Misuse { field, why, .. } = Error::from(status.clone())
         && let Some((_, lnds)) = FIELDS.iter().find(|(ours, _)| *ours == field)
     {
         return Status::new(code, format!("{lnds}: {why}"));
@@ -25,23 +26,16 @@ pub fn status(status: Status) -> Status {
 }
 
 /// Gives LND's text to the wallet's refusal of an amount. Every other error stays as it is, and so does each code.
-///
-/// The node reports all of these as a misuse of `amount_sat`, so only its explanation tells them apart.
 pub fn of_withdrawal(status: Status) -> Status {
-    let Error::Misuse { field, why } = Error::from(status.clone()) else { return status };
-    if field != "amount_sat" {
-        return status;
-    }
-    let text = if why.contains("the coins that may be spent have only") {
-        // ln-service compares the whole text, so the explanation cannot follow it.
-        tracing::info!(why, "the wallet lacks the money for a withdrawal");
-        "insufficient funds available to construct transaction".to_owned()
-    } else if why.contains("below the dust limit") {
-        format!("transaction output is dust: the amount {why}")
-    } else if why.starts_with("it would leave") {
-        format!("reserved wallet balance invalidated: {why}")
-    } else {
-        return status;
+    let Error::Misuse { why, code: Some(code), .. } = Error::from(status.clone()) else { return status };
+    let text = match code {
+        WalletRefusal::InsufficientFunds => {
+            // ln-service compares the whole text, so the explanation cannot follow it.
+            tracing::info!(why, "the wallet lacks the money for a withdrawal");
+            "insufficient funds available to construct transaction".to_owned()
+        }
+        WalletRefusal::Dust => format!("transaction output is dust: the amount {why}"),
+        WalletRefusal::Reserve => format!("reserved wallet balance invalidated: {why}"),
     };
     Status::new(status.code(), text)
 }
@@ -56,7 +50,7 @@ pub fn refuse(fields: &[(&str, bool)]) -> Result<(), Status> {
 
 #[cfg(test)]
 mod tests {
-    use holdfast_proto::{doubt::MayBeDone, node};
+    use holdfast_proto::node;
 
     use super::*;
     use crate::gateway::misuse;
@@ -70,13 +64,15 @@ mod tests {
     #[test]
     fn only_a_certain_refusal_of_an_amount_gets_lnds_text() {
         let why = "needs 9sat with the fee, but the coins that may be spent have only 5sat";
-        let refusal = status(of_withdrawal(misuse("amount_sat", why)));
+        let code = Some(WalletRefusal::InsufficientFunds);
+        let of_wallet = Error::Misuse { field: "amount_sat".into(), why: "other words".into(), code };
+        let refusal = status(of_withdrawal(node::status(of_wallet)));
         assert_eq!(refusal.code(), Code::InvalidArgument);
         assert_eq!(refusal.message(), "insufficient funds available to construct transaction");
 
         // A client refunds after LND's text, and a withdrawal that is in doubt can quote the wallet.
-        let doubt = node::status(MayBeDone::new("database-behind", format!("amount_sat: {why}")).into());
-        for other in [doubt, Status::unknown(why), misuse("label", why), misuse("amount_sat", "is negative")] {
+        let doubt = node::status(Error::may_be_done("database-behind", format!("amount_sat: {why}")));
+        for other in [doubt, Status::unknown(why), misuse("label", why), misuse("amount_sat", why)] {
             let kept = of_withdrawal(other.clone());
             assert_eq!((kept.code(), kept.message()), (other.code(), other.message()));
         }

@@ -83,7 +83,7 @@ async fn fund(call: &Call, request: lnrpc::OpenChannelRequest) -> Result<v1::Cha
 
 /// Clients recognise these two refusals by their texts.
 async fn in_lnds_words(call: &Call, request: &v1::OpenChannelRequest, status: Status) -> Status {
-    let Error::Misuse { field, why } = Error::from(status.clone()) else { return status };
+    let Error::Misuse { field, why, .. } = Error::from(status.clone()) else { return status };
     let is_short =
         |it: v1::GetBalanceResponse| it.onchain_spendable_sat - it.onchain_reserve_sat <= request.capacity_sat;
     match field.as_str() {

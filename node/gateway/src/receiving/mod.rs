@@ -16,7 +16,7 @@ use holdfast_client::{
     v1::{self, PaymentDirection, PaymentStatus, list_payments_request::Start},
 };
 use holdfast_input::value::pasted;
-use holdfast_proto::node;
+use holdfast_proto::{node, rule::Rule};
 use hyper::body::Bytes;
 use prost::Message;
 use tonic::Status;
@@ -231,5 +231,5 @@ fn same_hash(asked: &str, sent: &str) -> Result<(), Status> {
 
 pub fn refuse(mismatch: Mismatch) -> Status {
     tracing::error!(%mismatch, "refused an answer");
-    node::status(Error::refused("pins", mismatch.to_string()))
+    node::status(Error::refused(Rule::Pins, mismatch.to_string()))
 }

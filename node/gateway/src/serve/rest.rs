@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible, sync::LazyLock, time::Dura
 use axum::body::Body;
 use futures::{StreamExt, stream};
 use holdfast_client::{Error, v1};
-use holdfast_proto::{doubt::MayBeDone, node, roles::OperatorRole};
+use holdfast_proto::{node, roles::OperatorRole};
 use http_body_util::BodyExt;
 use hyper::{
     Request, Response, StatusCode,
@@ -223,13 +223,9 @@ fn error(api: Api, status: &Status) -> Value {
     let reason = node::reason(status).unwrap_or_else(|| reason_of_code(status.code()).to_owned());
     let mut body = json!({ "code": code, "reason": reason, "message": message });
     match Error::from(status.clone()) {
-        Error::Refused { rule, .. } => body["rule"] = rule.into(),
+        Error::Refused { rule, .. } | Error::MayBeDone { rule, .. } => body["rule"] = rule.name().into(),
         Error::Misuse { field, .. } => body["field"] = field.into(),
-        other => {
-            if let Some(doubt) = MayBeDone::in_error(&other) {
-                body["rule"] = doubt.rule().into();
-            }
-        }
+        _ => {}
     }
     body
 }
@@ -283,7 +279,7 @@ mod tests {
             (of_node(Error::AlreadyExists("a payment".into())), "ALREADY_EXISTS", None, None),
             (of_node(Error::StaleTerm { newest: 2 }), "STALE_TERM", None, None),
             (of_node(Error::refused("token-limit", "no")), "REFUSED", Some("token-limit"), None),
-            (of_node(MayBeDone::new("database-behind", "ask").into()), "INTERNAL", Some("database-behind"), None),
+            (of_node(Error::may_be_done("database-behind", "ask")), "INTERNAL", Some("database-behind"), None),
             (misuse("amount_sat", "is missing"), "INVALID_FIELD", None, Some("amount_sat")),
             (Status::unauthenticated("the token has expired"), "UNAUTHENTICATED", None, None),
             (Status::unknown("an earlier attempt may have been carried out"), "INTERNAL", None, None),

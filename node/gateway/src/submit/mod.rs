@@ -18,7 +18,8 @@ use holdfast_client::{
 };
 use holdfast_proto::{
     Message,
-    node::{self, AMOUNT_MISSING, LATE, signed},
+    node::{self, AMOUNT_MISSING, signed},
+    rule::Rule,
     signer::v1::SignedOrder,
 };
 use tonic::{Code, Response, Status};
@@ -27,15 +28,10 @@ pub use self::failures::bursts;
 use crate::{
     gateway::{Call, Gateway, misuse, status_of},
     leader::ask,
-    tickets::UNSUPPORTED_FIELD,
 };
 
 /// Each answer has a new reading of the leader's clock, which may prove that a call came after the denial.
 const READINGS: usize = 8;
-/// The rule of the refusal that a withdrawal without an amount takes to the leader. Its client hears of the field instead.
-const NO_AMOUNT: &str = "no-amount";
-/// The same for a call whose idempotency key may begin nothing new.
-const FLAWED_KEY: &str = "flawed-key";
 /// Why a token with a limit cannot use `send_all`.
 pub const NAME_THE_AMOUNT: &str = "a macaroon with a limit must name the amount";
 
@@ -50,7 +46,7 @@ impl Call {
         let refusal = self.token.payment_limit_msat.filter(|limit_msat| all_msat > *limit_msat).map(|limit_msat| {
             let reason =
                 format!("this may cost {all_msat}msat with its fee limit, and the macaroon allows {limit_msat}msat");
-            v1::SubmitRefusal { rule: "token-limit".into(), reason }
+            v1::SubmitRefusal::new(Rule::TokenLimit, reason)
         });
         self.submit_or_refuse(call, msat, refusal).await
     }
@@ -59,10 +55,10 @@ impl Call {
     /// that one, which only the leader knows.
     pub async fn refuse_without_amount(&self, request: v1::SendCoinsRequest) -> Result<v1::SubmitResponse, Status> {
         let (rule, reason) = match request.send_all {
-            true => ("token-limit", NAME_THE_AMOUNT),
-            false => (NO_AMOUNT, AMOUNT_MISSING),
+            true => (Rule::TokenLimit, NAME_THE_AMOUNT),
+            false => (Rule::NoAmount, AMOUNT_MISSING),
         };
-        let refusal = v1::SubmitRefusal { rule: rule.into(), reason: reason.into() };
+        let refusal = v1::SubmitRefusal::new(rule, reason);
         self.submit_or_refuse(Spend::SendCoins(request), 0, Some(refusal)).await
     }
 
@@ -72,7 +68,7 @@ impl Call {
         msat: u64,
         refusal: Option<v1::SubmitRefusal>,
     ) -> Result<v1::SubmitResponse, Status> {
-        let of_key = self.key_flaw.clone().map(|reason| v1::SubmitRefusal { rule: FLAWED_KEY.into(), reason });
+        let of_key = self.key_flaw.clone().map(|reason| v1::SubmitRefusal::new(Rule::FlawedKey, reason));
         let refusal = refusal.or(of_key).or_else(|| self.ticket.refusal.get().cloned());
         if let Some(refusal) = &refusal {
             // A hijacked replica would use the orders.
@@ -86,8 +82,8 @@ impl Call {
                     request.order = without_signatures(&request.order);
                     request.more_payouts.iter_mut().for_each(|payout| payout.order.clear());
                 }
-                Spend::CreateRefund(_) if refusal.rule == FLAWED_KEY => {}
-                Spend::CreateRefund(request) if refusal.rule == UNSUPPORTED_FIELD => request.order.clear(),
+                Spend::CreateRefund(_) if refusal.rule() == Rule::FlawedKey => {}
+                Spend::CreateRefund(request) if refusal.rule() == Rule::UnsupportedField => request.order.clear(),
                 // The outcome of its key would be a text that is worth more than the limit.
                 Spend::CreateRefund(_) => return Err(refused(refusal.clone())),
             }
@@ -116,7 +112,7 @@ impl Call {
         for readings in 0..=READINGS {
             if readings == READINGS {
                 let reason = "a client has heard that this is not paid while the call was on its way: send it again";
-                request.refusal = Some(v1::SubmitRefusal { rule: "denied".into(), reason: reason.into() });
+                request.refusal = Some(v1::SubmitRefusal::new(Rule::Denied, reason));
             }
             arrived = clock.before(arrival, arrived);
             let submit = |mut client: Client| {
@@ -127,7 +123,7 @@ impl Call {
             clock.set(answer.now);
             match answer.refusal {
                 None => return Ok(answer),
-                Some(refusal) if refusal.rule == LATE => {}
+                Some(refusal) if refusal.rule() == Rule::Late => {}
                 Some(refusal) => return Err(refused(refusal)),
             }
         }
@@ -214,10 +210,10 @@ fn key_of(spend: &Spend) -> &str {
 }
 
 fn refused(refusal: v1::SubmitRefusal) -> Status {
-    match refusal.rule.as_str() {
-        NO_AMOUNT => misuse("amount_sat", refusal.reason),
-        FLAWED_KEY => misuse("idempotency_key", refusal.reason),
-        _ => node::status(Error::refused(refusal.rule, refusal.reason)),
+    match refusal.rule() {
+        Rule::NoAmount => misuse("amount_sat", refusal.reason),
+        Rule::FlawedKey => misuse("idempotency_key", refusal.reason),
+        rule => node::status(Error::refused(rule, refusal.reason)),
     }
 }
 

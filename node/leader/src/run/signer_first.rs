@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::{Block, BlockHash, consensus::serialize};
 use holdfast_chain::{Bitcoind, explain};
 use holdfast_ops::outage::Outage;
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_signer_client::{RemoteKeys, v1};
 use lightning_block_sync::{AsyncBlockSourceResult, BlockData, BlockHeaderData, BlockSource, BlockSourceError};
 use tokio::{
@@ -141,7 +141,7 @@ pub async fn catch_up<S: BlockSource>(
         }
         if !is_first && header.height as usize + known.len() <= height as usize + 1 {
             let why = format!("bitcoind and the signer have had no block in common since block {}", header.height);
-            return Err(Error::refused("chain", why));
+            return Err(Error::refused(Rule::Chain, why));
         }
         next = header.header.prev_blockhash;
         missing.push(header);

@@ -6,7 +6,7 @@ use bitcoin::{Address, Script, Transaction};
 use holdfast_chain::MAX_FEE_RATE;
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{KvKey, KvWrite};
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_proto::{error::Error, node::v1, rule::Rule};
 use holdfast_requests::calls::parse;
 use lightning::{
     chain::{chaininterface::FEERATE_FLOOR_SATS_PER_KW, channelmonitor::Balance},
@@ -21,9 +21,6 @@ use super::{
 };
 use crate::ledger::note_cold_close;
 
-/// The signer's rule for the destination of a cooperative close. The node checks it first, because a close that has begun
-/// cannot change its destination.
-const CLOSE_DESTINATION: &str = "close-destination";
 /// In place of an address: the next one of the cold wallet.
 const COLD: &str = "cold";
 /// The namespace of destinations that operators named, by channel id.
@@ -197,7 +194,8 @@ impl Channels {
                     "{address} is not in the signer's rules.destinations or rules.cold_descriptor: name no address \
                      to close into the wallet, and send the money from there"
                 );
-                return Err(Error::refused(CLOSE_DESTINATION, why));
+                // The signers would refuse too, but a close that has begun cannot change its destination.
+                return Err(Error::refused(Rule::CloseDestination, why));
             }
         }
         Ok(destination)
@@ -333,6 +331,8 @@ mod tests {
         let said = explain(id, APIError::APIMisuseError { err: fixed }).to_string();
         assert!(said.contains("fixed destination"), "{said}");
         let other = explain(id, APIError::APIMisuseError { err: "Shutdown already in progress".into() });
-        assert!(matches!(&other, Error::Misuse { field, why } if field == "channel_id" && why.contains("in progress")));
+        assert!(
+            matches!(&other, Error::Misuse { field, why, .. } if field == "channel_id" && why.contains("in progress"))
+        );
     }
 }

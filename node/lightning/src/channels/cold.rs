@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bitcoin::{Address, Network, Script, secp256k1::Secp256k1};
 use holdfast_commit::{kv::BufferedKv, stored};
-use holdfast_proto::{error::Error, fundings::COLD_ADDRESSES};
+use holdfast_proto::{error::Error, fundings::COLD_ADDRESSES, rule::Rule};
 use holdfast_signer_client::RemoteKeys;
 use miniscript::{Descriptor, DescriptorPublicKey};
 use tokio::{
@@ -25,7 +25,7 @@ pub struct ColdWallet {
 impl ColdWallet {
     /// The same one until it is [used](ColdIndex::used), because wallets stop searching after a few unpaid addresses.
     pub async fn unused(&self) -> Result<(Address, ColdIndex<'_>), Error> {
-        let unknown = || Error::refused("close-destination", "the signers have no rules.cold_descriptor");
+        let unknown = || Error::refused(Rule::CloseDestination, "the signers have no rules.cold_descriptor");
         let descriptor = block_in_place(|| self.descriptor())?.ok_or_else(unknown)?;
         let record = self.address(&descriptor, 0).ok_or_else(unknown)?.to_string();
         let next = ColdIndex::take(&self.indexes, record).await;

@@ -12,13 +12,14 @@ use holdfast_proto::{
     error::Error,
     fundings::{FundingId, MOST_CHANNELS},
     node::v1,
+    rule::Rule,
     signer::v1::{Push, approve_request::What},
 };
 use holdfast_requests::{
     calls::{
         idempotency::{Asked, Key},
         limits,
-        mempool::{CHANGE_UNCONFIRMED, Mempool},
+        mempool::Mempool,
         outcomes::Outcomes,
         parse,
     },
@@ -35,9 +36,7 @@ use tokio::{task::block_in_place, time::Instant};
 use super::{
     Channels,
     fundings::{Funding, NewChannel, Source},
-    places,
-    reserve::RESERVE_UNCONFIRMED,
-    user_id,
+    places, user_id,
 };
 use crate::{peers::must_be_another, precautions};
 
@@ -201,7 +200,7 @@ impl Channels {
                 "the channel needs {needed} of the signers' rules.channel_places, and {free} are free: ask an operator \
                  without a daily order limit to open it"
             );
-            return Err(Error::refused("loss-bound", why));
+            return Err(Error::refused(Rule::LossBound, why));
         }
         Ok(())
     }
@@ -317,10 +316,10 @@ impl Channels {
     fn lacks_funds(&self, refusal: WalletError, capacity_sat: u64, reserve: Reserve) -> Error {
         self.divide_after(&refusal);
         match refusal {
-            WalletError::ReserveUnconfirmed { .. } => Error::refused(RESERVE_UNCONFIRMED, refusal.to_string()),
+            WalletError::ReserveUnconfirmed { .. } => Error::refused(Rule::ReserveUnconfirmed, refusal.to_string()),
             WalletError::TooLarge { .. } => Error::misuse("capacity_sat", refusal.to_string()),
             WalletError::Wasteful { .. } | WalletError::WithdrawalChange => {
-                Error::refused(CHANGE_UNCONFIRMED, refusal.to_string())
+                Error::refused(Rule::ChangeUnconfirmed, refusal.to_string())
             }
             _ => {
                 let (reserve, spendable) = (reserve.total.to_sat(), self.wallet.balance().spendable_sat);
@@ -359,14 +358,14 @@ pub fn sat_per_kw(rate: FeeRate) -> u32 {
 fn blame(refusal: Error) -> Error {
     const OF_CAPACITY: [&str; 8] =
         ["funding amount", "funding satoshis", "funding_", "channels of ", "capacity", "size", "reserve", "too small"];
-    let Error::Misuse { field, why } = refusal else { return refusal };
+    let Error::Misuse { field, why, .. } = refusal else { return refusal };
     let words = why.to_lowercase();
     if words.contains("push") {
         return Error::misuse("push_msat", why);
     }
     match OF_CAPACITY.iter().any(|word| words.contains(word)) {
         true => Error::misuse("capacity_sat", why),
-        false => Error::Misuse { field, why },
+        false => Error::misuse(field, why),
     }
 }
 

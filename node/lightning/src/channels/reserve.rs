@@ -14,9 +14,6 @@ use lightning::{
 use super::{fee_bumper::weights, unfunded::Unfunded};
 use crate::ldk::{ChainMonitor, ChannelManager};
 
-/// Names the refusal of a transaction that has to wait until the reserve is in confirmed coins of its own.
-pub const RESERVE_UNCONFIRMED: &str = "reserve-unconfirmed";
-
 /// How well the wallet's confirmed coins cover the reserve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReserveState {

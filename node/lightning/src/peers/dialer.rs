@@ -13,7 +13,7 @@ use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_gossip::{Graph, graph};
 use holdfast_hub::{DialReason, Hub};
 use holdfast_model::PeerRow;
-use holdfast_proto::{error::Error, node::PEER_UNREACHABLE};
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::quarantine::{Quarantine, Suspect};
 use lightning::ln::channel_state::ChannelDetails;
 use tokio::sync::Notify;
@@ -222,7 +222,8 @@ impl Dialer {
     pub async fn connect(&self, node_id: PublicKey, address: &str) -> Result<(), Error> {
         let was_connected = self.is_connected(&node_id);
         let connected = self.hub.connect(node_id, address, DialReason::Peer).await;
-        connected.map_err(|why| Error::refused(PEER_UNREACHABLE, format!("peer {node_id} at {address}: {why}")))?;
+        connected
+            .map_err(|why| Error::refused(Rule::PeerUnreachable, format!("peer {node_id} at {address}: {why}")))?;
         if !was_connected && let Some(peer) = self.lock().get_mut(&node_id) {
             peer.last = Some(address.to_owned());
             self.save_working_address(&node_id, address);

@@ -10,17 +10,13 @@ use std::{
 
 use bitcoin::Transaction;
 use holdfast_commit::queue::CommitLock;
-use holdfast_lightning::channels::reserve::RESERVE_UNCONFIRMED;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
-    quorum::{PENDING, is_pending},
+    quorum::is_pending,
+    rule::Rule,
 };
-use holdfast_requests::{
-    calls::{mempool::CHANGE_UNCONFIRMED, parse},
-    clock::unix_now,
-    restore::{GUARD_BEHIND, Restore},
-};
+use holdfast_requests::{calls::parse, clock::unix_now, restore::Restore};
 use tokio::{
     sync::Semaphore,
     task::{JoinSet, block_in_place},
@@ -167,7 +163,7 @@ impl Onchain {
             let Some(other) = WaitingWithdrawal::get(&self.kv, &other.key)? else { continue };
             if ordered(&other.request).any(|it| uncovered.contains(it.script_pubkey.as_slice())) {
                 let why = "another withdrawal waits with an order for the same address: sign one for this whole amount";
-                return Err(Error::refused("order", why));
+                return Err(Error::refused(Rule::Order, why));
             }
         }
         Ok(())
@@ -203,23 +199,23 @@ impl Onchain {
 /// Records why a step has not sent it. Nobody may be there to try again, so a temporary refusal must not end it.
 fn note(it: &mut Withdrawal, restore: &Restore, error: Error) {
     // A guard that has lost records may have lost a rejection, so it must not be sent. It may also have lost a signature.
-    if matches!(&error, Error::Refused { rule, .. } if rule == GUARD_BEHIND) {
-        it.fail(GUARD_BEHIND, "the signers have lost records, and it may be sent: look for it on the chain");
+    if matches!(&error, Error::Refused { rule: Rule::GuardBehind, .. }) {
+        it.fail(Rule::GuardBehind, "the signers have lost records, and it may be sent: look for it on the chain");
         it.state = Status::Unknown;
         return;
     }
     let error = restore.doubt_refusal(error);
     match &error {
-        Error::Refused { rule, why } => match rule.as_str() {
-            PENDING | "paused" => it.reason.clone_from(why),
-            RESERVE_UNCONFIRMED | CHANGE_UNCONFIRMED => {
+        Error::Refused { rule, why } => match rule {
+            Rule::ApprovalPending | Rule::Paused => it.reason.clone_from(why),
+            Rule::ReserveUnconfirmed | Rule::ChangeUnconfirmed => {
                 (it.state, it.reason) = (Status::Approved, format!("the withdrawal waits for a block ({rule})"));
             }
             // This replica's certificate was revoked. The next leader continues.
-            "identity" => {}
-            _ => it.fail(rule, why),
+            Rule::Identity => {}
+            _ => it.fail(*rule, why),
         },
-        Error::Misuse { field, why } => it.fail("wallet", &format!("{field}: {why}")),
+        Error::Misuse { field, why, .. } => it.fail(Rule::Wallet, &format!("{field}: {why}")),
         _ => tracing::warn!(%error, key = ?it.key, "cannot continue a withdrawal yet"),
     }
 }

@@ -14,10 +14,10 @@ use holdfast_proto::{
     error::Error,
     node::{signed, v1},
     quorum::is_pending,
+    rule::Rule,
 };
 use holdfast_requests::calls::{
     idempotency::Key,
-    mempool::CHANGE_UNCONFIRMED,
     parse,
     pending::{SendDetails, WithdrawalDetails},
 };
@@ -117,10 +117,10 @@ impl Onchain {
         let coin_count = coins.psbt.inputs.len() as u64;
         match self.publish(turn, coins, details).await {
             Ok(tx) => Ok(response(&tx, fee, amount_sat)),
-            Err(Error::Refused { rule, why }) if rule == "onchain-fee" => {
+            Err(Error::Refused { rule: Rule::OnchainFee, why }) => {
                 let ordered_sat = orders(request).map(|order| order.onchain_fee_sat).fold(0, u64::saturating_add);
                 let remedy = smaller_parts(amount_sat, coin_count, fee.to_sat(), ordered_sat).unwrap_or_default();
-                Err(Error::refused(rule, why + &remedy))
+                Err(Error::refused(Rule::OnchainFee, why + &remedy))
             }
             Err(error) => Err(error),
         }
@@ -171,7 +171,7 @@ impl Onchain {
         let built = match build() {
             Err(refusal) if self.wallet.awaits_enough(&refusal) => {
                 let why = "it needs a UTXO that a claim or another transaction holds: try again after the next block";
-                return Err(Error::refused(CHANGE_UNCONFIRMED, why));
+                return Err(Error::refused(Rule::ChangeUnconfirmed, why));
             }
             // The awaited coins may have become free since the refusal.
             Err(_) if waiting.is_some() => build(),

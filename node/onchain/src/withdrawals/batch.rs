@@ -37,15 +37,17 @@ where
 mod tests {
     use std::time::Duration;
 
-    use holdfast_proto::quorum::{PENDING, REFUSED};
+    use holdfast_proto::rule::Rule;
     use tokio::time::{Instant, sleep};
 
     use super::*;
 
     #[tokio::test(start_paused = true)]
     async fn orders_share_round_trips_and_only_a_refusal_stops_them() {
-        let (waits, refused) = (Error::refused(PENDING, ""), Error::refused(REFUSED, ""));
-        for (rule, expected, round_trips) in [(PENDING, Ok(Some((20, waits))), 250), (REFUSED, Err(refused), 4)] {
+        let (waits, refused) = (Error::refused(Rule::ApprovalPending, ""), Error::refused(Rule::Quorum, ""));
+        for (rule, expected, round_trips) in
+            [(Rule::ApprovalPending, Ok(Some((20, waits))), 250), (Rule::Quorum, Err(refused), 4)]
+        {
             let began = Instant::now();
             let show = |index| async move {
                 sleep(Duration::from_secs(1)).await;

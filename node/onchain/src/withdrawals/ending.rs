@@ -13,7 +13,7 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_proto::{error::Error, node::v1, rule::Rule};
 use holdfast_requests::{calls::pending::PendingSend, clock::unix_now};
 use tokio::{task::block_in_place, time::sleep};
 
@@ -39,7 +39,7 @@ impl Onchain {
         let key = &request.idempotency_key;
         // A leader of version 0.3 sends a repeated request, and leaves its record open.
         if self.calls.reader().payment_key(key).await?.is_none() {
-            self.change_withdrawal(key, |it| it.fail("cancelled", "the withdrawal was cancelled"))?;
+            self.change_withdrawal(key, |it| it.fail(Rule::Cancelled, "the withdrawal was cancelled"))?;
         }
         if let Some(pending) = PendingSend::get(&self.kv, key)?.filter(|it| !it.is_signed) {
             return Err(pending.error());
@@ -56,7 +56,7 @@ impl Onchain {
                 self.restore.doubt_if_undecided()?;
                 Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
             }
-            _ => Err(Error::refused("already-sent", "it is too late: repeat the request to see its transaction")),
+            _ => Err(Error::refused(Rule::AlreadySent, "it is too late: repeat the request to see its transaction")),
         }
     }
 

@@ -63,7 +63,7 @@ impl Onchain {
                 let reason = "the database has lost versions of its transaction: repeat the request to learn more";
                 (Stage::Unknown, first, String::new(), reason.to_owned())
             }
-            Err(Error::Refused { rule, why }) => (Stage::Failed, first, rule, why),
+            Err(Error::Refused { rule, why }) => (Stage::Failed, first, rule.to_string(), why),
             Err(error) => return Err(error),
         };
         let Versions { fee, own, .. } = self.versions_up_to(first, txid)?;

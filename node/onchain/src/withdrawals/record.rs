@@ -4,9 +4,9 @@ use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::Effect;
 use holdfast_proto::{
     Message,
-    doubt::MayBeDone,
     error::Error,
     node::{timestamp, v1},
+    rule::Rule,
 };
 use holdfast_requests::{
     calls::{
@@ -96,17 +96,17 @@ impl Withdrawal {
     }
 
     /// Stops it for good. Its state changes only once the signers would notice a database that lacks this.
-    pub fn fail(&mut self, rule: &str, reason: &str) {
+    pub fn fail(&mut self, rule: Rule, reason: &str) {
         // The reason can quote bitcoind, and Postgres has no NUL.
-        (self.rule, self.reason) = (rule.into(), reason.replace('\0', ""));
+        (self.rule, self.reason) = (rule.to_string(), reason.replace('\0', ""));
     }
 
     /// For a caller who gets no transaction. Only a failure is an error on which they may refund.
     pub fn error(&self) -> Error {
         match self.state {
-            Status::Failed => Error::refused(&self.rule, &self.reason),
+            Status::Failed => Error::refused(self.rule.as_str(), &self.reason),
             Status::Unknown if self.rule.is_empty() => may_be_done(&self.reason),
-            Status::Unknown => MayBeDone::new(&self.rule, &self.reason).into(),
+            Status::Unknown => Error::may_be_done(self.rule.as_str(), &self.reason),
             _ => Error::unavailable("a withdrawal waits under this key: repeat the call with send_when_approved"),
         }
     }

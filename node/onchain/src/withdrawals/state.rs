@@ -22,13 +22,13 @@
 //!
 //! Without a recent loss, only `attempt` asks the signers about the order, and then decides again.
 //!
-//! "May be sent" is a [`MayBeDone`](holdfast_proto::doubt::MayBeDone). While the node is [held](holdfast_requests::restore), every
+//! "May be sent" is an [`Error::MayBeDone`]. While the node is [held](holdfast_requests::restore), every
 //! withdrawal gets that answer, because none of these facts can be trusted.
 
 use std::fmt::Display;
 
 use bitcoin::{OutPoint, Txid};
-use holdfast_proto::{error::Error, signer::v1::OrderState};
+use holdfast_proto::{error::Error, rule::Rule, signer::v1::OrderState};
 use holdfast_requests::{
     restore::{MAY_BE_LOST, may_be_done},
     spend::is_denial,
@@ -57,7 +57,7 @@ pub(super) fn decide(Facts { key, record, order }: Facts) -> State {
         KeyFact::Taken => State::Taken,
         KeyFact::Pending(error) => State::Pending(error),
         KeyFact::Closed => State::Failed(record.map_or_else(
-            || Error::refused("denied", "the withdrawal under this key has failed: use a new key"),
+            || Error::refused(Rule::Denied, "the withdrawal under this key has failed: use a new key"),
             |record| record.error(),
         )),
         KeyFact::Signed { first, fate } => match fate.paying() {
@@ -126,7 +126,7 @@ fn by_order_without_loss(order: OrderFacts) -> State {
         (None, Some(tie)) if tie.is_coin_gone => {
             let why = "it spends the change of a transaction that was replaced, so its payee was not paid: send again \
              with a new key";
-            State::Failed(Error::refused("double-spent", why))
+            State::Failed(Error::refused(Rule::DoubleSpent, why))
         }
         (None, Some(tie)) => by_tie(&tie),
     }
@@ -183,7 +183,7 @@ impl Fate {
             Self::Paying(txid) => return Ok(txid),
             Self::Beaten { confirmations } => match ANTI_REORG_DELAY.saturating_sub(confirmations) {
                 0 => Error::refused(
-                    "double-spent",
+                    Rule::DoubleSpent,
                     format!("{why}, so its payee was not paid: send again with a new key"),
                 ),
                 blocks => {

@@ -9,7 +9,7 @@ use holdfast_gossip::{
     payment_router::ASKED_CLTV_DELTA,
 };
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
-use holdfast_proto::{Message, error::Error, node::v1};
+use holdfast_proto::{Message, error::Error, node::v1, rule::Rule};
 use holdfast_requests::{
     calls::{
         self,
@@ -232,7 +232,7 @@ impl Receiving {
     fn sign(&self, draft: Draft) -> Result<Bolt11Invoice, Error> {
         let raw = draft.build().map_err(|error| match error {
             CreationError::DescriptionTooLong => Error::misuse("description", error.to_string()),
-            _ => Error::refused("invoice", error.to_string()),
+            _ => Error::refused(Rule::Invoice, error.to_string()),
         })?;
         let signature = self.keys.invoice_signature(&raw);
         let signed = raw.sign(|_| signature).map_err(|refusal| self.not_signed(refusal))?;

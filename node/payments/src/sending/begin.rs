@@ -6,12 +6,12 @@ use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
     client_key::Rail,
-    doubt::{MayBeDone, NO_KEY},
     error::Error,
     node::{
         Word,
         v1::{self, FailureReason},
     },
+    rule::Rule,
     scope::Scope,
 };
 use holdfast_requests::{
@@ -125,7 +125,7 @@ impl Request {
             None if row.invoice.is_none() => {
                 let why =
                     "has this hash, and pays this or another invoice: ask the payee before you refund or pay again";
-                MayBeDone::new(NO_KEY, format!("payment {id} {why}")).into()
+                Error::may_be_done(Rule::NoKey, format!("payment {id} {why}"))
             }
             None => Error::AlreadyExists(format!(
                 "payment {id} has this invoice's hash, but pays another invoice: ask the payee for a new one"

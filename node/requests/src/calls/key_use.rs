@@ -6,12 +6,7 @@
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::{Direction, KeyRow, PaymentRow, PaymentStatus, Reader};
-use holdfast_proto::{
-    doubt::{KEY_IN_USE, MayBeDone},
-    error::Error,
-    node::v1::OwnedKind,
-    scope::Scope,
-};
+use holdfast_proto::{error::Error, node::v1::OwnedKind, rule::Rule, scope::Scope};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -195,7 +190,7 @@ pub fn taken() -> Error {
 
 /// The error for a call whose key belongs to another request, which may have paid.
 pub fn in_use(why: impl Into<String>) -> Error {
-    MayBeDone::new(KEY_IN_USE, why).into()
+    Error::may_be_done(Rule::KeyInUse, why)
 }
 
 /// The name under which the records of this key are stored.

@@ -6,13 +6,11 @@ use std::{borrow::Borrow, io};
 
 use bitcoin::{OutPoint, Psbt, Transaction, TxOut};
 use holdfast_chain::{Bitcoind, Sent};
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_wallet::Wallet;
 use tokio::task::block_in_place;
 
 use super::Calls;
-
-pub const CHANGE_UNCONFIRMED: &str = "change-unconfirmed";
 
 /// Tests the wallet's unsigned transactions against bitcoind's mempool.
 pub struct Mempool<'a> {
@@ -42,7 +40,7 @@ impl Mempool<'_> {
             drop(built);
             built = build(&without).map_err(|error| match error {
                 Error::Misuse { .. } => Error::refused(
-                    CHANGE_UNCONFIRMED,
+                    Rule::ChangeUnconfirmed,
                     format!(
                         "it needs unconfirmed change that bitcoind does not let it spend ({why}): try again once \
                          that has confirmed, which `holdfast wallet bump {txid} --chain --fee-rate RATE` speeds up"

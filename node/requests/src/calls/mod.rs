@@ -27,7 +27,7 @@ use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
     error::Error,
-    quorum,
+    rule::Rule,
     signer::v1::{GiveUp, OrderOutcome, PaymentNote, SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
@@ -161,8 +161,8 @@ impl Calls {
     /// fees, within the signers' daily limits.
     pub async fn show_optional_order(&self, order: &[u8]) -> Result<(), Error> {
         match self.show_order(order).await {
-            Err(Error::Refused { rule, why }) if ![quorum::PENDING, quorum::REFUSED].contains(&rule.as_str()) => {
-                tracing::info!(rule, why, "continuing without the request's order");
+            Err(Error::Refused { rule, why }) if !matches!(rule, Rule::ApprovalPending | Rule::Quorum) => {
+                tracing::info!(rule = rule.name(), why, "continuing without the request's order");
                 Ok(())
             }
             shown => shown,
@@ -178,7 +178,7 @@ impl Calls {
         match self.approve(order, Some(What::Probe(Vec::new()))).await {
             // Repeating would not help: the signer cannot read the order, or no longer accepts its author.
             Err(Error::Misuse { .. }) => Ok(()),
-            Err(Error::Refused { rule, .. }) if rule == "order" => Ok(()),
+            Err(Error::Refused { rule: Rule::Order, .. }) => Ok(()),
             dropped => dropped,
         }
     }
@@ -309,5 +309,5 @@ pub fn signed_order(order: &[u8]) -> Result<Option<SignedOrder>, Error> {
 
 /// The error for a request that needs the signer, while `by` has paused signing.
 pub fn paused(by: &str) -> Error {
-    Error::refused("paused", format!("{by} has paused signing: end the pause with `holdfast signer resume`"))
+    Error::refused(Rule::Paused, format!("{by} has paused signing: end the pause with `holdfast signer resume`"))
 }

@@ -2,7 +2,8 @@
 
 use holdfast_proto::{
     error::Error,
-    node::{LATE, signed, v1},
+    node::{signed, v1},
+    rule::Rule,
 };
 
 use super::{
@@ -45,7 +46,7 @@ impl Submission {
             arrived: request.arrived.unwrap_or_default().into(),
             token: has_token.then(|| name("token_id", &request.token_id)).transpose()?.map(str::to_owned),
             charge: request.charge.as_ref().map(charge).transpose()?,
-            refusal: request.refusal.clone().map(|refusal| Error::refused(refusal.rule, refusal.reason)),
+            refusal: request.refusal.as_ref().map(|refusal| Error::refused(refusal.rule(), &refusal.reason)),
         })
     }
 
@@ -82,7 +83,7 @@ impl Gateways {
         let all = Subject::All(if payment_id.is_some() { Spending::Payments } else { Spending::Withdrawals });
         let mut subjects = payment_id.map(Subject::Payment).into_iter().chain([Subject::Key(&call.key), all]);
         let in_time = match subjects.any(|subject| self.denials.any_since(subject, call.arrived)) {
-            true => Err(Error::refused(LATE, "a client may have heard since that this is not paid")),
+            true => Err(Error::refused(Rule::Late, "a client may have heard since that this is not paid")),
             false => Ok(()),
         };
         let (Some(token), Some(Charge { limit_msat, msat })) = (&call.token, &call.charge) else { return in_time };

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use serde::{Deserialize, Serialize};
 
 const DAY_S: u64 = 24 * 3600;
@@ -56,7 +56,7 @@ impl Budget {
         let left_msat = self.left_msat(limit_msat);
         if msat > left_msat {
             let why = format!("this may cost {msat}msat, and the macaroon has {left_msat}msat left until midnight UTC");
-            return Err(Error::refused("token-budget", why));
+            return Err(Error::refused(Rule::TokenBudget, why));
         }
         Ok(())
     }

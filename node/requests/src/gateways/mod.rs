@@ -20,7 +20,7 @@ use std::{
 
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::{PaymentStatus, Reader};
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_proto::{error::Error, node::v1, rule::Rule};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Notify;
 
@@ -130,7 +130,7 @@ impl Gateways {
     /// begins after a revocation has returned.
     pub fn must_not_be_revoked(&self, token: Option<&str>) -> Result<(), Error> {
         match token.filter(|token| self.kv.get(REVOKED, token).is_some()) {
-            Some(token) => Err(Error::refused("token-revoked", format!("the macaroon {token} was revoked"))),
+            Some(token) => Err(Error::refused(Rule::TokenRevoked, format!("the macaroon {token} was revoked"))),
             None => Ok(()),
         }
     }

@@ -25,6 +25,7 @@ use holdfast_ops::progress;
 use holdfast_proto::{
     error::Error,
     node::{timestamp, v1},
+    rule::Rule,
 };
 use lightning::events::Event;
 use serde::{Deserialize, Serialize};
@@ -40,8 +41,6 @@ use self::{
 pub use self::{search::Crash, suspect::Suspect};
 use crate::{clock::unix_now, metrics::NodeMetrics};
 
-/// The rule that refuses what is set aside.
-pub(crate) const QUARANTINE: &str = "quarantine";
 /// Has an [`Entry`] under the name of each suspect that is set aside.
 const NAMESPACE: &str = "quarantine";
 /// An honest peer can be blamed for an HTLC that it has only passed on, so nothing stays for ever.
@@ -182,7 +181,7 @@ impl Quarantine {
             let why = format!(
                 "this has crashed the node, and is set aside: `holdfast quarantine release {suspect}` undoes that"
             );
-            return Err(Error::refused(QUARANTINE, why));
+            return Err(Error::refused(Rule::Quarantine, why));
         }
         self.state().parked.must_be_whole(suspect)?;
         match self.holds(suspect) {

@@ -15,11 +15,11 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use holdfast_commit::{queue::CommitLock, stored};
-use holdfast_proto::{error::Error, signer::v1::OldCopies};
+use holdfast_proto::{error::Error, rule::Rule, signer::v1::OldCopies};
 use lightning::ln::types::ChannelId;
 use tokio::time::timeout;
 
-use super::{DATABASE_BEHIND, Doubt, Restore};
+use super::{Doubt, Restore};
 
 pub(super) const REMEDY: &str = "put back the newest copy of both, or run `holdfast-signer guard accept-loss` and then \
     `holdfast database accept-loss`";
@@ -56,7 +56,7 @@ impl Restore {
     /// Fails until an operator has accepted the loss of a guard that is an old copy. A new term begins then.
     pub fn must_have_usable_guard(&self) -> Result<(), Error> {
         match self.is_guard_held() {
-            true => Err(Error::refused(DATABASE_BEHIND, format!("the guard is as old as the database: {REMEDY}"))),
+            true => Err(Error::refused(Rule::DatabaseBehind, format!("the guard is as old as the database: {REMEDY}"))),
             false => Ok(()),
         }
     }
@@ -81,7 +81,7 @@ impl Restore {
     pub fn must_know_addresses(&self) -> Result<(), Error> {
         let why = "the node was restored from a snapshot, so customers may have its next addresses already: name the \
             newest one in your books with `holdfast database accept-loss --newest-address ADDRESS`";
-        if self.needs_newest_address() { Err(Error::refused(DATABASE_BEHIND, why)) } else { Ok(()) }
+        if self.needs_newest_address() { Err(Error::refused(Rule::DatabaseBehind, why)) } else { Ok(()) }
     }
 
     /// Notes that the wallet has skipped past the address that an operator has named.

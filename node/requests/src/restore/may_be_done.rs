@@ -1,11 +1,8 @@
 //! The answers about a request that lost records may have carried out. Clients refund after a refusal, so they get none.
 
-use holdfast_proto::{doubt::MayBeDone, error::Error};
+use holdfast_proto::{error::Error, rule::Rule};
 
-use super::{DATABASE_BEHIND, MAY_BE_LOST, Restore};
-
-/// The signers refuse under this rule while their guard lacks records.
-pub const GUARD_BEHIND: &str = "guard-behind";
+use super::{MAY_BE_LOST, Restore};
 
 impl Restore {
     /// Answers "may be done" while a loss is undecided. Call it for a request that the signers could not recognise.
@@ -16,10 +13,10 @@ impl Restore {
 
 /// Whether the signers have refused because their guard lacks records. That is no proof that a request was not carried out.
 pub fn is_guard_behind(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule, .. } if rule == GUARD_BEHIND)
+    matches!(error, Error::Refused { rule: Rule::GuardBehind, .. })
 }
 
 /// Says that commits which the database has lost may have carried out the request.
 pub fn may_be_done(why: impl Into<String>) -> Error {
-    MayBeDone::new(DATABASE_BEHIND, why).into()
+    Error::may_be_done(Rule::DatabaseBehind, why)
 }

@@ -16,6 +16,7 @@ use holdfast_ops::{outage::Outage, trace};
 use holdfast_proto::{
     Message,
     error::Error,
+    rule::Rule,
     signer::v1,
     signers::LARGEST_REQUEST,
     tls::{ConnectError, Credentials},
@@ -327,9 +328,13 @@ fn expected_work(request: &impl Message) -> Duration {
 fn may_be_decided_elsewhere(error: &Error) -> bool {
     match error {
         // Signers never return `NotFound` or `AlreadyExists`, so neither is a decision.
-        Error::Unavailable { .. } | Error::Internal(_) | Error::NotFound(_) | Error::AlreadyExists(_) => true,
+        Error::Unavailable { .. }
+        | Error::MayBeDone { .. }
+        | Error::Internal(_)
+        | Error::NotFound(_)
+        | Error::AlreadyExists(_) => true,
         // This signer may be connected to an old copy of the guard, and the others to the right one.
-        Error::Refused { rule, .. } => rule == "guard-behind",
+        Error::Refused { rule, .. } => *rule == Rule::GuardBehind,
         Error::StaleTerm { .. } | Error::Misuse { .. } => false,
     }
 }

@@ -2,6 +2,7 @@
 
 use holdfast_proto::{
     error::Error,
+    rule::Rule,
     signer::v1::{self, step::Call},
 };
 use lightning::chain::transaction::OutPoint;
@@ -45,9 +46,8 @@ impl Steps {
 /// Whether the signer objects to a commitment of ours as such. Other refusals mean that its record differs from ours, so
 /// that the commitment before may be revoked.
 pub(super) fn concerns_content(error: &Error) -> bool {
-    const RULES: [&str; 2] = ["holder-countersigned", "paused"];
     match error {
-        Error::Refused { rule, .. } => RULES.contains(&rule.as_str()) || exceeds_limit(error),
+        Error::Refused { rule, .. } => matches!(rule, Rule::HolderCountersigned | Rule::Paused) || exceeds_limit(error),
         _ => matches!(error, Error::Misuse { .. }),
     }
 }

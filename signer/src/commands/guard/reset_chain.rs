@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_signer::{bitcoind::Bitcoind, config::SignerConfig, memory::on_clean_stack, service::SignerCore};
 
 use super::super::{bitcoind::BitcoindArgs, confirm::ask, failure::Failure, node_id, run};
@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
 
     if args.from_block.is_none() {
         match catch_up(&core, &bitcoind) {
-            Err(Error::Refused { rule, why }) if rule == "chain" => {
+            Err(Error::Refused { rule: Rule::Chain, why }) => {
                 eprintln!("The signers cannot follow bitcoind: {why}")
             }
             Err(error) => return Err(error.into()),

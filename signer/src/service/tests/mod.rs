@@ -283,7 +283,7 @@ fn step(signer: &Side, owner: &Side, commitment: v1::Commitment) {
 
 fn refused<T: std::fmt::Debug>(result: Result<T, Error>) -> String {
     match result {
-        Err(Error::Refused { rule, .. }) => rule,
+        Err(Error::Refused { rule, .. }) => rule.to_string(),
         other => panic!("{other:?} is not a refusal"),
     }
 }

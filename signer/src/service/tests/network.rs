@@ -60,14 +60,14 @@ async fn the_certificate_identifies_the_caller_and_errors_keep_their_type() {
     let error = |status: tonic::Status| Error::from(status);
     assert!(matches!(
         error(front.ecdh(ecdh(4)).await.unwrap_err()),
-        Error::Refused { rule, .. } if rule == "identity"
+        Error::Refused { rule, .. } if rule.name() == "identity"
     ));
     assert_eq!(error(replica.ecdh(ecdh(3)).await.unwrap_err()), Error::StaleTerm { newest: 4 });
     assert!(matches!(error(replica.ecdh(ecdh(5)).await.unwrap_err()), Error::Misuse { .. }));
     let bad = v1::SignMessageRequest { term: 4, message: vec![0; 9 << 20], order: None };
     let refused = error(operator.sign_message(bad.clone()).await.unwrap_err());
     assert!(
-        matches!(&refused, Error::Refused { rule, .. } if rule == "identity"),
+        matches!(&refused, Error::Refused { rule, .. } if rule.name() == "identity"),
         "read before it was refused: {refused}"
     );
     assert!(replica.sign_message(bad).await.is_err(), "a request beyond the limit");
@@ -280,7 +280,8 @@ async fn a_revoked_certificate_is_refused_by_every_call_on_open_and_new_connecti
             pki::issue(&folder.path().join("ca"), role, name, folder.path(), Duration::from_secs(3600)).unwrap();
         Credentials::load(&issued.certificate, &issued.key, &issued.ca).unwrap()
     };
-    let is_identity = |error: &Option<Error>| matches!(error, Some(Error::Refused { rule, .. }) if rule == "identity");
+    let is_identity =
+        |error: &Option<Error>| matches!(error, Some(Error::Refused { rule, .. }) if rule.name() == "identity");
 
     for role in [Role::Replica, Role::Operator] {
         let stolen = named(role, "stolen");

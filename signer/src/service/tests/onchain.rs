@@ -91,7 +91,10 @@ fn the_wallet_pays_strangers_only_what_an_operator_ordered() {
     sign(&side, &spend(&side, &[], &[1], vec![output(&change(&side), COIN - 1_000)])).unwrap();
     let Err(Error::Refused { rule, why }) = pay(&side, &[1], &stranger(1), 300_000, 1_000) else { panic!("paid") };
     let payee = bitcoin::Address::from_script(&stranger(1), Network::Regtest).unwrap().to_string();
-    assert!(rule == "onchain-outputs" && why.contains(&payee) && why.contains("needs 300000sat"), "{rule}: {why}");
+    assert!(
+        rule.name() == "onchain-outputs" && why.contains(&payee) && why.contains("needs 300000sat"),
+        "{rule}: {why}"
+    );
 
     order(&side, &stranger(1), 300_000);
     let paid = |coins: &[u32], to, value, fee| pay(&side, coins, &stranger(to), value, fee).map(drop);

@@ -599,8 +599,7 @@ impl Node {
         for (of, open) in world.channels.iter().enumerate().filter(|(of, _)| !self.links.contains_key(of)) {
             match world.closed(of) {
                 Some(_) if world.breach(of).is_some() => {
-                    let is_deferred =
-                        |error: &Error| matches!(error, Error::Refused { rule, .. } if rule == "penalty-deferred");
+                    let is_deferred = |error: &Error| matches!(error, Error::Refused { rule, .. } if rule.name() == "penalty-deferred");
                     block.extend(world.penalties(of).into_iter().filter(|of| !of.as_ref().is_err_and(is_deferred)));
                 }
                 Some(_) => block.extend(world.signed_claims(of, knows)),

@@ -8,7 +8,10 @@ use std::{
 
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
-use holdfast_proto::tls::{self, Credentials};
+use holdfast_proto::{
+    rule::Rule,
+    tls::{self, Credentials},
+};
 use holdfast_sealed::{
     quote::{Distrust, Release},
     v1::{self, output::What, warden_client::WardenClient},
@@ -47,10 +50,12 @@ pub struct Attested {
 impl Attested {
     pub fn must_be_empty(&self) -> Result<(), Failure> {
         match (self.state.has_seed, self.state.is_new) {
-            (true, _) => Err(Failure::refused("sealed", "the machine has a seed already")
+            (true, _) => Err(Failure::refused(Rule::Sealed, "the machine has a seed already")
                 .hint("did you mean another machine? `holdfast sealed attest` shows this one's node")),
-            (false, false) => Err(Failure::refused("sealed", "the machine has restarted since its disk was created")
-                .hint("it has no seed, so prepare its disk again: docs/how-to/sealed-signer.md")),
+            (false, false) => {
+                Err(Failure::refused(Rule::Sealed, "the machine has restarted since its disk was created")
+                    .hint("it has no seed, so prepare its disk again: docs/how-to/sealed-signer.md"))
+            }
             (false, true) => Ok(()),
         }
     }
@@ -73,7 +78,7 @@ impl Target {
         let state = attestation.verify(nonce, &self.machine, &release);
         let state = state.and_then(|state| if state.tls_key == key { Ok(state) } else { Err(Distrust::Key) });
         let state =
-            state.map_err(|why| Failure::refused("attestation", &format!("do not trust {}: {why}", self.at)))?;
+            state.map_err(|why| Failure::refused(Rule::Attestation, &format!("do not trust {}: {why}", self.at)))?;
         Ok(Attested { warden, state, attestation })
     }
 

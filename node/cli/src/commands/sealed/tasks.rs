@@ -9,7 +9,7 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_net::HostPort;
 use holdfast_ops::exit::Exit;
-use holdfast_proto::Message;
+use holdfast_proto::{Message, rule::Rule};
 use holdfast_sealed::v1::{self, task::What};
 use serde_json::json;
 
@@ -102,7 +102,7 @@ impl Request {
             Self::Restore { node_id, .. } => machine.must_be_empty().map(|()| What::Restore(node_id.to_string()))?,
             Self::AddSigner { .. } if machine.state.node_id.is_empty() => {
                 return Err(Failure::refused(
-                    "sealed",
+                    Rule::Sealed,
                     "this machine's signer does not run, so its node is not proved",
                 )
                 .hint("give it a certificate, or see `holdfast sealed show log`"));

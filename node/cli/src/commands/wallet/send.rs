@@ -7,7 +7,7 @@ use holdfast_orders::payee::{Lookup, Payee};
 use holdfast_proto::{
     error::Error,
     node::{signed, status, v1},
-    quorum::PENDING,
+    rule::Rule,
 };
 
 use crate::{
@@ -192,7 +192,7 @@ async fn send(
         let mut answer = c.send_coins(request.clone()).await?;
         match answer.get_mut().waiting.take() {
             // Makes the command wait, as for any other order.
-            Some(waiting) => Err(status(Error::refused(PENDING, waiting.reason))),
+            Some(waiting) => Err(status(Error::refused(Rule::ApprovalPending, waiting.reason))),
             None => Ok(answer),
         }
     };

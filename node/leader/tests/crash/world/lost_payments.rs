@@ -38,7 +38,7 @@ fn p6_a_payment_that_waits_in_an_old_database_is_never_sent() {
     world.call(async move { node.accept_database_loss().await }).unwrap();
     assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0), "the signers know that nothing has left");
     let withdrawal = Withdrawal::get(&payments.sending.accepted.kv, "on chain").unwrap().unwrap();
-    assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::Internal(_)), "it may have been sent");
+    assert!(!withdrawal.is_open() && matches!(withdrawal.error(), Error::MayBeDone { .. }), "it may have been sent");
 }
 
 /// The signers have no newer count here, so only the channel shows the loss.
@@ -62,7 +62,7 @@ fn p6_a_leader_notices_a_lost_payment_before_any_peer_connects() {
         assert!(node.restore().admit().is_err(), "it would pay again; the peer has answered: {has_peer_answered}");
         let inquiry = v1::FenceRequest { subject: Some(Subject::PaymentId(hash().to_string())) };
         let answer = world.call(async move { node.fence(inquiry).await });
-        assert!(matches!(answer, Err(Error::Refused { rule, .. }) if rule == "database-behind"));
+        assert!(matches!(answer, Err(Error::Refused { rule, .. }) if rule.name() == "database-behind"));
     }
 }
 

@@ -9,12 +9,12 @@ use holdfast_model::{
 };
 use holdfast_onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal};
 use holdfast_proto::{
-    doubt::{KEY_IN_USE, MayBeDone},
     error::Error,
     node::{
-        LATE, duration,
+        duration,
         v1::{self, fence_request::Subject, submit_request::Call},
     },
+    rule::Rule,
     signer::v1::{Payment as Ordered, order::What},
 };
 use holdfast_requests::{calls::idempotency::fingerprint, spend::Permit};
@@ -95,7 +95,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let address = Address::p2wsh(Script::new(), Network::Regtest);
     let request = fingerprint(&[b"onchain".as_slice(), address.script_pubkey().as_bytes(), &5000u64.to_be_bytes()]);
     let mut failed = Withdrawal { key: "failed".into(), request: hex::encode(request), ..Default::default() };
-    failed.fail("wallet", "");
+    failed.fail(Rule::Wallet, "");
     world.ours.queue.with_state(|locked| failed.put(locked, &node.payments.sending.accepted.kv));
     node.restore().advance([0; 2]);
     let (address, idempotency_key) = (address.to_string(), "failed".to_owned());
@@ -131,7 +131,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
     let (onchain, kv) = (node.onchain.clone(), node.payments.sending.accepted.kv.clone());
     world.ours.queue.with_state(|locked| Withdrawal { key: "sent".into(), ..failed }.put(locked, &kv));
     let doubt = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
-    assert!(matches!(doubt, Err(Error::Internal(_))), "{doubt:?}");
+    assert!(matches!(doubt, Err(Error::MayBeDone { .. })), "{doubt:?}");
 
     // That release refuses a key of another request. The key also outlasts the record.
     assert_ne!(world.store.invoices.keys.lock().unwrap()["failed"].request, request);
@@ -142,7 +142,7 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
         (before, node.onchain.send(Permit::for_test(), late).await)
     });
     assert_eq!(before, answer);
-    assert!(matches!(&after, Err(Error::Refused { rule, .. }) if rule == "denied"), "{after:?}");
+    assert!(matches!(&after, Err(Error::Refused { rule, .. }) if rule.name() == "denied"), "{after:?}");
     assert_eq!((Withdrawal::all(&kv).unwrap().len(), Withdrawal::count(&kv)), (2, 3));
 }
 
@@ -203,7 +203,7 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
         assert_eq!(fenced.unwrap().payment, None);
         world.crash();
         world.quiesce();
-        assert_eq!(world.submit(world.request("delayed"), arrived).refusal.unwrap().rule, LATE);
+        assert_eq!(world.submit(world.request("delayed"), arrived).refusal.unwrap().rule, "late");
         assert_eq!(world.status(), None);
     }
 
@@ -211,7 +211,7 @@ fn p2_a_call_that_is_older_than_a_denial_does_not_pay() {
     let arrived = world.ours.node.gateways.now();
     let too_much = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("overtakes") };
     assert_eq!(world.submit(too_much, arrived).payment.unwrap().status(), v1::PaymentStatus::Failed);
-    assert_eq!(world.submit(world.request("delayed"), arrived).refusal.unwrap().rule, LATE);
+    assert_eq!(world.submit(world.request("delayed"), arrived).refusal.unwrap().rule, "late");
     assert_eq!(world.submit(world.request("later"), world.ours.node.gateways.now()).refusal, None);
     assert_eq!(world.htlcs(), 1);
 }
@@ -234,7 +234,7 @@ fn the_next_leader_repeats_a_budgets_refusal_whose_answer_was_lost() {
     assert_eq!(rule_for(&mut world, "lost", arrived, 1).unwrap(), "token-budget");
 
     // With room, the denial stops it, and it reserves nothing.
-    assert_eq!(rule_for(&mut world, "lost", arrived, AMOUNT_MSAT).unwrap(), LATE);
+    assert_eq!(rule_for(&mut world, "lost", arrived, AMOUNT_MSAT).unwrap(), "late");
     let now = world.ours.node.gateways.now();
     assert_eq!(rule_for(&mut world, "later", now, AMOUNT_MSAT), None);
 }
@@ -280,27 +280,25 @@ fn a_payment_cannot_take_the_key_of_a_waiting_withdrawal() {
     world.order_payment();
     world.keep_withdrawal("waits");
     let (answer, status) = world.keysend(world.request("waits"));
-    let doubt = answer.err().and_then(|error| MayBeDone::in_error(&error));
-    assert_eq!((doubt.as_ref().map(MayBeDone::rule), status), (Some(KEY_IN_USE), None));
+    assert_eq!((answer.err().and_then(rule_of_doubt), status), (Some(Rule::KeyInUse), None));
     assert_eq!(world.keysend(world.request("another")).1, Some(Pending));
 }
 
 #[test]
 fn p5_the_key_of_a_scope_pays_on_only_one_rail() {
-    let rule = |error: Error| MayBeDone::in_error(&error).map(|doubt| doubt.rule().to_owned());
     let mut world = World::with_payee();
     world.order_payment();
     world.keep_withdrawal("scope:shop:transaction:first");
     let (answer, status) = world.keysend(world.request("scope:shop:spend:first"));
-    assert_eq!((rule(answer.unwrap_err()).as_deref(), status), (Some(KEY_IN_USE), None));
+    assert_eq!((rule_of_doubt(answer.unwrap_err()), status), (Some(Rule::KeyInUse), None));
 
     assert_eq!(world.keysend(world.request("scope:shop:spend:second")).1, Some(Pending));
     let mut withdraw = |key: &str| {
         let request = v1::SendCoinsRequest { idempotency_key: key.into(), ..super::withdrawals::request() };
         let onchain = world.ours.node.onchain.clone();
-        rule(world.witness(async move { onchain.send(Permit::for_test(), request).await }).unwrap_err())
+        rule_of_doubt(world.witness(async move { onchain.send(Permit::for_test(), request).await }).unwrap_err())
     };
-    assert_eq!(withdraw("scope:shop:transaction:second").as_deref(), Some(KEY_IN_USE));
+    assert_eq!(withdraw("scope:shop:transaction:second"), Some(Rule::KeyInUse));
     // Another scope gets as far as the signers, which want an order.
     assert_eq!(withdraw("scope:desk:transaction:second"), None);
 }
@@ -318,6 +316,11 @@ fn a_payment_counts_as_two_updates_of_its_channel_under_any_leader() {
     assert_eq!(updates(&world), before + 2);
     world.crash();
     assert_eq!(updates(&world), before + 2);
+}
+
+fn rule_of_doubt(error: Error) -> Option<Rule> {
+    let Error::MayBeDone { rule, .. } = error else { return None };
+    Some(rule)
 }
 
 pub(super) fn hash() -> PaymentHash {

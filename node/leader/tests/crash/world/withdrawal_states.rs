@@ -3,11 +3,7 @@
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_model::KeyRow;
 use holdfast_onchain::withdrawals::record::{Status, Withdrawal, failure_mark};
-use holdfast_proto::{
-    doubt::{KEY_IN_USE, MayBeDone},
-    error::Error,
-    node::v1,
-};
+use holdfast_proto::{error::Error, node::v1, rule::Rule};
 use holdfast_requests::{
     calls::{
         idempotency::{Key, fingerprint},
@@ -78,10 +74,10 @@ fn kind(answer: &Result<v1::SendCoinsResponse, Error>, first: &v1::SendCoinsResp
         Ok(sent) if sent == first => "sent",
         Ok(sent) if sent.waiting.is_some() => "waits",
         Err(Error::Unavailable { .. }) => "repeat",
-        Err(error) if MayBeDone::in_error(error).is_some_and(|doubt| doubt.rule() == KEY_IN_USE) => "taken",
-        Err(Error::Refused { rule, .. }) if rule == "cancelled" => "failed",
-        Err(Error::Refused { rule, .. }) if rule == "denied" => "denied",
-        Err(error) if MayBeDone::in_error(error).is_some() => "doubt",
+        Err(Error::MayBeDone { rule: Rule::KeyInUse, .. }) => "taken",
+        Err(Error::Refused { rule: Rule::Cancelled, .. }) => "failed",
+        Err(Error::Refused { rule: Rule::Denied, .. }) => "denied",
+        Err(Error::MayBeDone { .. }) => "doubt",
         _ => "something else",
     }
 }

@@ -4,7 +4,6 @@ use std::future::pending;
 
 use bitcoin::{Address, Network, Script, Transaction, consensus::encode::deserialize_hex};
 use holdfast_proto::{
-    doubt::MayBeDone,
     error::Error,
     node::v1::{self, submit_request::Call},
     signer::v1::{OldCopies, Payout, order::What},
@@ -118,7 +117,7 @@ fn p6_a_recent_image_searches_the_mempool_before_it_passes_on_a_gateways_refusal
         ..Default::default()
     };
     let answer = world.witness(async move { node.submit(submitted).await });
-    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+    assert!(matches!(answer, Err(Error::MayBeDone { .. })), "{answer:?}");
 }
 
 /// The withdrawal waits for approval in the image, and was approved and sent afterwards.
@@ -129,7 +128,7 @@ fn p6_a_recent_image_searches_the_mempool_before_it_confirms_a_cancellation() {
     let onchain = world.ours.node.onchain.clone();
     let cancel = v1::CancelWithdrawalRequest { idempotency_key: "payout".into() };
     let answer = world.witness(async move { onchain.cancel_withdrawal(cancel).await });
-    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+    assert!(matches!(answer, Err(Error::MayBeDone { .. })), "{answer:?}");
 }
 
 /// The signers tell of the image in their answer to the report of the failure.
@@ -151,7 +150,7 @@ fn p6_an_old_image_reports_no_failure_of_a_withdrawal_that_waited_in_it() {
         }
         cancel.await.unwrap()
     });
-    assert!(answer.as_ref().is_err_and(|error| MayBeDone::in_error(error).is_some()), "{answer:?}");
+    assert!(matches!(answer, Err(Error::MayBeDone { .. })), "{answer:?}");
 
     let listed = world.witness(async move {
         assert!(node.accept_database_loss().await.unwrap().was_behind);
@@ -236,7 +235,7 @@ impl World {
         let (call, arrived) = (Some(Call::SendCoins(request())), Some(node.gateways.now()));
         let answer =
             self.witness(async move { node.submit(v1::SubmitRequest { call, arrived, ..Default::default() }).await });
-        answer.is_err_and(|error| MayBeDone::in_error(&error).is_some())
+        matches!(answer, Err(Error::MayBeDone { .. }))
     }
 }
 

@@ -25,8 +25,8 @@ use holdfast_commit::{
 };
 use holdfast_gossip::first_hop::{close_limits::CloseLimits, commitment_fee::has_anchors};
 use holdfast_model::Effect;
-use holdfast_proto::error::Error;
-use holdfast_requests::calls::{mempool::CHANGE_UNCONFIRMED, outcomes::Outcomes};
+use holdfast_proto::{error::Error, rule::Rule};
+use holdfast_requests::calls::outcomes::Outcomes;
 use holdfast_signer_client::with_slots;
 use holdfast_wallet::{Pays, Reserve, SigningWallet, Spend, Wallet, WalletError};
 use lightning::{
@@ -42,7 +42,6 @@ use crate::ldk::{ChainMonitor, ChannelManager};
 
 const NAMESPACE: &str = "fundings";
 const FORMER_NAMESPACE: &str = "funding";
-const COMMITMENT_RATE_LOW: &str = "commitment-rate-low";
 /// How long a peer may take to decline a channel, and to accept the next proposal.
 const NEGOTIATION: Duration = Duration::from_secs(30);
 
@@ -162,7 +161,7 @@ impl Fundings {
                  holds the rate back",
                 funding.channels[at].peer
             );
-            *self.refused() = Some((funding.id, Error::refused(COMMITMENT_RATE_LOW, why.clone())));
+            *self.refused() = Some((funding.id, Error::refused(Rule::CommitmentRateLow, why.clone())));
             return self.fail(locked, funding, &why);
         }
         funding.channels[at].script = Some(script);
@@ -173,7 +172,7 @@ impl Fundings {
             self.attempt(outputs, sat_per_kw, reserve, &funding.without, |spend| self.parts.wallet.build_spend(spend));
         // A withdrawal has taken the confirmed coins while the peers answered.
         if let Err(error @ WalletError::WithdrawalChange) = &built {
-            *self.refused() = Some((funding.id, Error::refused(CHANGE_UNCONFIRMED, error.to_string())));
+            *self.refused() = Some((funding.id, Error::refused(Rule::ChangeUnconfirmed, error.to_string())));
         }
         let chosen = built.map_err(|error| error.to_string()).and_then(|psbt| {
             funding.psbt = hex::encode(psbt.serialize());

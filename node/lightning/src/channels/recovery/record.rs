@@ -339,7 +339,7 @@ mod tests {
         for (wanted, change) in changes {
             let mut entry = wire();
             change(&mut entry);
-            let Err(Error::Misuse { field, why }) = ParsedEntry::parse(&entry) else {
+            let Err(Error::Misuse { field, why, .. }) = ParsedEntry::parse(&entry) else {
                 panic!("{wanted} was not refused")
             };
             assert_eq!(field, format!("channels.{wanted}"));

@@ -1,5 +1,4 @@
 use bitcoin::hashes::Hash;
-use holdfast_proto::doubt::MayBeDone;
 
 use super::*;
 
@@ -22,7 +21,7 @@ fn state(facts: Facts) -> &'static str {
         State::Pending(Error::Unavailable { .. }) => "pending",
         State::Beaten(Error::Unavailable { .. }) => "beaten",
         State::Failed(Error::Refused { .. }) => "failed",
-        State::Undecided(error) if MayBeDone::in_error(&error).is_some() => "undecided",
+        State::Undecided(Error::MayBeDone { .. }) => "undecided",
         State::Pending(error) | State::Beaten(error) | State::Failed(error) | State::Undecided(error) => {
             panic!("the wrong kind of error: {error}")
         }

@@ -40,8 +40,8 @@ fn cost_of_failing(node: &Node) -> u64 {
 /// The rule that refuses the peer's next commitment without an allowance, and what an allowance pays for it.
 fn cost(node: &Node, of: usize, money: &Money) -> (Option<Rule>, u64) {
     let after = |allowance_msat| node.clone().allowing(allowance_msat).after(of, |it| commit_next(it, THEIRS, money));
-    let refuses = |by: &Rule| matches!(after(0), Err(Error::Refused { rule, .. }) if rule == by.name());
-    (Rule::ALL.iter().copied().find(refuses), after(u64::MAX).unwrap().spent_msat())
+    let refuses = |by: &Rule| matches!(after(0), Err(Error::Refused { rule, .. }) if rule == *by);
+    (Rule::OF_SIGNER.iter().copied().find(refuses), after(u64::MAX).unwrap().spent_msat())
 }
 
 /// Replaces one side's commitment in the first channel, and returns the use of the allowance.
