@@ -3,6 +3,8 @@
 //! A key is never respelled. Orders and the preimages of keysends derive from it, so its retry would pay again. For the same
 //! reason, no program starts to honour a key in a place where an earlier version has ignored it.
 
+use std::collections::BTreeSet;
+
 use bitcoin::hashes::{Hash, sha256};
 
 use crate::{
@@ -65,6 +67,39 @@ impl<'a> ClientKey<'a> {
         };
         Err(Error::misuse(FIELD, why))
     }
+
+    /// Returns the other texts under which the same client's key may be stored: trimmed, as a header in Latin-1 arrives, and
+    /// with its scope's prefix for the other rail. A [hash](Self::may_be_hashed) leads to no more than that prefix.
+    pub fn other_spellings(self) -> BTreeSet<String> {
+        let rails = [OwnedKind::Spend, OwnedKind::Transaction];
+        let (scope, chosen) = match rails.into_iter().find_map(|kind| after_prefix(self.0, kind)) {
+            Some(chosen) => (Scope::of_key(self.0), chosen),
+            None => (None, self.0),
+        };
+        let mut all = BTreeSet::new();
+        for text in [chosen, chosen.trim()] {
+            for text in [text.to_owned()].into_iter().chain(through_latin1(text)) {
+                match &scope {
+                    Some(scope) => all.extend(rails.map(|kind| scope.key(kind, &text))),
+                    None => all.extend([text]),
+                }
+            }
+        }
+        all.retain(|text| !text.is_empty() && text != self.0);
+        all
+    }
+
+    /// Whether a scope may have hashed its client's key for a withdrawal. The prefix of a payment is six bytes shorter, so a
+    /// payment can have the same key unhashed, and only the store can find that.
+    pub fn may_be_hashed(self) -> bool {
+        after_prefix(self.0, OwnedKind::Transaction).is_some_and(|chosen| chosen.len() == 2 * sha256::Hash::LEN)
+    }
+}
+
+/// Returns what a gateway makes of a text that was sent as a header in Latin-1, if it can be sent so.
+fn through_latin1(text: &str) -> Option<String> {
+    let bytes: Vec<u8> = text.chars().map(|letter| u8::try_from(letter).ok()).collect::<Option<_>>()?;
+    Some(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn after_prefix(key: &str, kind: OwnedKind) -> Option<&str> {
@@ -153,6 +188,37 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_key_leads_to_the_spellings_that_its_client_may_have_paid_under() {
+        let cases: [(&str, &[&str]); 6] = [
+            ("a", &[]),
+            (" ", &[]),
+            ("\u{20ac} ", &["\u{20ac}"]),
+            (" ren\u{e9}", &[" ren\u{fffd}", "ren\u{e9}", "ren\u{fffd}"]),
+            ("scope:s:invoice:a", &[]),
+            ("scope:s:spend:a ", &["scope:s:spend:a", "scope:s:transaction:a", "scope:s:transaction:a "]),
+        ];
+        for (key, others) in cases {
+            assert_eq!(Vec::from_iter(ClientKey::parse(key).unwrap().other_spellings()), others, "{key:?}");
+        }
+    }
+
+    #[test]
+    fn at_any_length_the_rails_find_each_other_or_ask_the_store() {
+        let scope: Scope = "shop".parse().unwrap();
+        let mut only_by_store = 0;
+        for key in (1..=LONGEST).map(|length| "k".repeat(length)) {
+            let [paying, sending] = [OwnedKind::Spend, OwnedKind::Transaction].map(|kind| scope.key(kind, &key));
+            assert!(ClientKey::parse(&paying).unwrap().other_spellings().contains(&sending), "{}", key.len());
+            let sending = ClientKey::parse(&sending).unwrap();
+            if !sending.other_spellings().contains(&paying) {
+                assert!(sending.may_be_hashed() && paying.len() > 250, "{}", key.len());
+                only_by_store += 1;
+            }
+        }
+        assert_eq!(only_by_store, 6);
     }
 
     #[test]

@@ -58,6 +58,14 @@ impl Error {
     pub fn misuse(field: impl Into<String>, why: impl Into<String>) -> Self {
         Self::Misuse { field: field.into(), why: why.into(), code: None }
     }
+
+    /// Whether the service has decided against the call. After any other error, the call may have been carried out.
+    pub fn is_refusal(&self) -> bool {
+        match self {
+            Self::Refused { .. } | Self::Misuse { .. } | Self::NotFound(_) | Self::AlreadyExists(_) => true,
+            Self::MayBeDone { .. } | Self::StaleTerm { .. } | Self::Unavailable { .. } | Self::Internal(_) => false,
+        }
+    }
 }
 
 /// Why the wallet refuses an amount. Clients of LND's API expect another text for each.
@@ -81,6 +89,12 @@ impl WalletRefusal {
     pub(crate) fn named(name: &str) -> Option<Self> {
         [Self::InsufficientFunds, Self::Dust, Self::Reserve].into_iter().find(|code| code.name() == name)
     }
+}
+
+/// Whether the signers have refused because their guard lacks records. That is no proof that a request was not carried out,
+/// and an operator can repair it.
+pub fn is_guard_behind(error: &Error) -> bool {
+    matches!(error, Error::Refused { rule: Rule::GuardBehind, .. })
 }
 
 /// The gRPC code of a refusal, in both services.

@@ -219,8 +219,7 @@ pub enum Effect {
         request: [u8; 32],
         /// The payment, invoice, offer, transaction or channel that the request created.
         payment_id: [u8; 32],
-        /// Whether the request is an attempt to pay. The id cannot tell, because an invoice of ours may have the same one.
-        is_attempt: bool,
+        kind: crate::KeyKind,
     },
     /// The request under this key was refused before anything was sent, so its client may use the key again.
     KeyReleased {

@@ -43,8 +43,8 @@ pub trait Reader: Send + Sync {
     /// All small records of one namespace, by key.
     async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError>;
 
-    /// Whether a namespace has a record with this key.
-    async fn has_record(&self, primary: &str, key: &str) -> Result<bool, ReadError>;
+    /// One small record.
+    async fn record(&self, primary: &str, key: &str) -> Result<Option<Vec<u8>>, ReadError>;
 
     /// The payment with this id in one direction. A node that pays itself has both.
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError>;
@@ -68,6 +68,9 @@ pub trait Reader: Send + Sync {
 
     /// The request that used this idempotency key. Fails for a key that the store cannot hold, so ask before you use one.
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError>;
+
+    /// The key of a scope's payment that was too long for a withdrawal's prefix, and so would be `hashed` for a withdrawal.
+    async fn unhashed_key(&self, hashed: &str) -> Result<Option<String>, ReadError>;
 
     /// The outbound payment that was ordered under this key, as that attempt left it.
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError>;

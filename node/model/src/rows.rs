@@ -143,6 +143,25 @@ pub struct KeyRow {
     /// The hash of the request.
     pub request: [u8; 32],
     pub payment_id: [u8; 32],
+    pub kind: KeyKind,
+}
+
+/// What the id under an idempotency key names. The id cannot tell: for example, a payment and an invoice of ours can share one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyKind {
+    /// An attempt to pay over Lightning.
+    Attempt,
+    /// The first version of a transaction from the wallet.
+    Transaction,
+    /// A withdrawal has waited for approval, and has failed.
+    FailedWithdrawal,
+    Channel,
+    /// An invoice, or the claim of a refund.
+    Invoice,
+    Offer,
+    Address,
+    /// No client has sent the key. It only records which scope owns the id.
+    Owner,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

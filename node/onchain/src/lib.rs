@@ -25,7 +25,7 @@ use bitcoin::{Network, OutPoint, Txid};
 use holdfast_chain::{Bitcoind, FeeEstimates};
 use holdfast_commit::{broadcaster::BufferedBroadcaster, kv::BufferedKv};
 use holdfast_lightning::{channels::Channels, precautions, settled::Settled};
-use holdfast_model::{LazyList, Page};
+use holdfast_model::{KeyKind, LazyList, Page};
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -144,7 +144,7 @@ impl Onchain {
                 if let Some(key) = key {
                     let mut name = [0; 32];
                     name[..4].copy_from_slice(&index.to_be_bytes());
-                    self.calls.queue().effect(key.stands_for(name));
+                    self.calls.queue().effect(key.stands_for(KeyKind::Address, name));
                 }
                 index
             })

@@ -12,14 +12,11 @@ use std::{borrow::Borrow, sync::Arc, time::Duration};
 
 use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
 use holdfast_commit::queue::CommitLock;
-use holdfast_model::Effect;
+use holdfast_model::{Effect, KeyKind};
 use holdfast_proto::{error::Error, rule::Rule};
-use holdfast_requests::{
-    calls::{
-        mempool::Mempool,
-        pending::{PendingSend, SendDetails},
-    },
-    spend::NotFinal,
+use holdfast_requests::calls::{
+    mempool::Mempool,
+    pending::{PendingSend, SendDetails},
 };
 use holdfast_wallet::Wallet;
 use lightning::{chain::chaininterface::BroadcasterInterface, sign::EntropySource};
@@ -204,7 +201,7 @@ impl Onchain {
                 if withdrawal.is_some() {
                     self.report_broadcast(&key.key, txid);
                 }
-                self.calls.queue().effect(key.stands_for(txid.to_byte_array()));
+                self.calls.queue().effect(key.stands_for(KeyKind::Transaction, txid.to_byte_array()));
             }
             for prefix in owners {
                 // Random, because a key that a client has taken would fail the commit.
@@ -214,7 +211,7 @@ impl Onchain {
                     key,
                     request,
                     payment_id: txid.to_byte_array(),
-                    is_attempt: false,
+                    kind: KeyKind::Owner,
                 });
             }
             let parent = parent.and_then(|parent| self.wallet.transaction(parent));
@@ -239,11 +236,8 @@ impl Onchain {
         if pending.details.withdrawal.is_some() {
             // A client may refund it now, and an older copy of the database would still send it.
             self.restore.failed();
-            match self.restore.final_failure().await {
-                Err(NotFinal::Unconfirmed(error)) => return Err(error),
-                // The transaction is given up either way. Under a hold, its caller hears a doubt instead of the refusal.
-                Ok(()) | Err(NotFinal::Held(_)) => {}
-            }
+            // Under a hold, its caller hears a doubt instead of the refusal.
+            self.restore.failures_witnessed().await?;
         }
         self.calls.committed().await
     }

@@ -39,14 +39,14 @@
 //! [`unknown_payment`].
 //!
 //! This file has the hold itself. `progress` has the count, `channels` decides on each channel, and `loss` keeps the records
-//! of a loss. Uses `commit`.
+//! of a loss. A [`View`] says what the node may answer. Uses `commit`.
 
 mod channels;
 mod image;
 mod loss;
-mod may_be_done;
 mod progress;
 mod unknown_payment;
+mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -54,6 +54,7 @@ use std::{
 };
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
+pub use holdfast_proto::error::is_guard_behind;
 use holdfast_proto::{
     error::Error,
     rule::Rule,
@@ -65,7 +66,7 @@ use tokio::sync::{Notify, watch};
 use self::loss::ACCEPTED_AT;
 pub use self::{
     channels::{Doubt, Forgotten, Resumption},
-    may_be_done::{is_guard_behind, may_be_done},
+    view::View,
 };
 use crate::clock::since_epoch;
 
@@ -142,9 +143,7 @@ impl Restore {
 
     /// Fails while the node is held, or listens to its peers.
     pub fn admit(&self) -> Result<(), Error> {
-        // In this order, because the last peer's proof holds the node before the listening ends.
-        let heard = self.must_have_heard();
-        self.why_held().map_or(heard, |why| Err(Error::refused(Rule::DatabaseBehind, why)))
+        self.view().may_spend()
     }
 
     /// Explains the hold to a caller, with its remedy.
@@ -212,6 +211,11 @@ impl State {
     fn is_old_image(&self) -> bool {
         self.old_image.is_some() || self.unknown_payment.is_some()
     }
+}
+
+/// Says that commits which the database has lost may have carried out the request.
+pub fn may_be_done(why: impl Into<String>) -> Error {
+    Error::may_be_done(Rule::DatabaseBehind, why)
 }
 
 fn indexes(progress: &Progress) -> [u32; 2] {

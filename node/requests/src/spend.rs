@@ -60,7 +60,7 @@ impl Requests {
         let submitted = move |permit| async move {
             let outcome = work(permit).await.map_err(|error| self.restore.doubt_refusal(error));
             if outcome.as_ref().map_or_else(is_denial, has_failed) {
-                self.restore.final_failure().await?;
+                self.restore.final_failure(async { Ok(()) }).await?;
             }
             match outcome {
                 Err(Error::Refused { rule, why: reason }) => {
@@ -74,11 +74,9 @@ impl Requests {
 
     /// Runs a lookup of a request that spends. A client refunds after its "not found" too.
     pub async fn look_up<T>(&self, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
-        let answer = match self.admit().await {
-            Ok(()) => work.await,
-            Err(error) => Err(error),
-        };
-        answer.map_err(|error| self.restore.doubt_refusal(error))
+        let doubt = |error| self.restore.doubt_refusal(error);
+        self.admit().await.map_err(doubt)?;
+        work.await.map_err(doubt)
     }
 
     /// Runs a request whose result the caller books. An old copy of the database would do it a second time, so it refuses.
@@ -114,16 +112,16 @@ impl Restore {
     /// Waits until a client may refund the failures that were [noted](Self::failed) so far.
     ///
     /// The signers must first record the database's progress, because an older copy of it could still pay. Their answer
-    /// may tell that this node is such a copy itself, so the hold is checked afterwards.
-    pub async fn final_failure(&self) -> Result<(), NotFinal> {
-        self.final_failure_with(async { Ok(()) }).await
+    /// may tell that this node is such a copy itself, and so may a `search` for lost payments. A hold then gives a doubt.
+    pub async fn final_failure(&self, search: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        self.confirm_failures(search).await.map_err(|error| self.doubt_refusal(error))
     }
 
-    /// Like [`Self::final_failure`], with a further `search` for lost payments, which may hold the node too.
-    pub async fn final_failure_with(&self, search: impl Future<Output = Result<(), Error>>) -> Result<(), NotFinal> {
-        self.failures_witnessed().await.map_err(NotFinal::Unconfirmed)?;
-        search.await.map_err(NotFinal::Unconfirmed)?;
-        self.admit().map_err(NotFinal::Held)
+    /// Like [`Self::final_failure`], but a hold stays a refusal. Only `Fence` answers so, because it spends nothing.
+    pub async fn confirm_failures(&self, search: impl Future<Output = Result<(), Error>>) -> Result<(), Error> {
+        self.failures_witnessed().await?;
+        search.await?;
+        self.admit()
     }
 
     /// Turns a proposed refusal into a doubt if records may be lost. Only work that has no caller, and so no
@@ -140,34 +138,8 @@ impl Restore {
             Error::Refused { rule: rule @ Rule::GuardBehind, why } => {
                 Error::may_be_done(rule, format!("the signers cannot tell whether this was carried out before: {why}"))
             }
-            error if is_refusal(&error) => self.why_held().map_or(error, may_be_done),
+            error if error.is_refusal() => self.why_held().map_or(error, may_be_done),
             error => error,
-        }
-    }
-}
-
-/// Why a client must not refund a failure yet. As an [`Error`], a hold becomes an [`Error::MayBeDone`].
-#[derive(Debug)]
-pub enum NotFinal {
-    /// No signer has recorded the failure, or the search has failed.
-    Unconfirmed(Error),
-    /// The node is held, or still listens to its peers. This is the error of [`Restore::admit`].
-    Held(Error),
-}
-
-impl NotFinal {
-    /// Keeps a hold as a refusal. Only `Fence` answers so: it spends nothing, so its refusal says nothing about a payment.
-    pub fn into_refusal(self) -> Error {
-        let (Self::Unconfirmed(error) | Self::Held(error)) = self;
-        error
-    }
-}
-
-impl From<NotFinal> for Error {
-    fn from(why: NotFinal) -> Self {
-        match why {
-            NotFinal::Held(Self::Refused { why, .. }) => may_be_done(why),
-            NotFinal::Held(error) | NotFinal::Unconfirmed(error) => error,
         }
     }
 }
@@ -175,14 +147,7 @@ impl From<NotFinal> for Error {
 /// Whether the client will conclude from this error that its call pays nothing.
 pub fn is_denial(error: &Error) -> bool {
     // Only the gateway hears of a late call, and may find that it came in time.
-    is_refusal(error) && !matches!(error, Error::Refused { rule: Rule::Late, .. })
-}
-
-fn is_refusal(error: &Error) -> bool {
-    match error {
-        Error::Refused { .. } | Error::Misuse { .. } | Error::NotFound(_) | Error::AlreadyExists(_) => true,
-        Error::StaleTerm { .. } | Error::Unavailable { .. } | Error::MayBeDone { .. } | Error::Internal(_) => false,
-    }
+    error.is_refusal() && !matches!(error, Error::Refused { rule: Rule::Late, .. })
 }
 
 fn has_failed(answer: &v1::SubmitResponse) -> bool {

@@ -19,7 +19,7 @@ use holdfast_requests::{
     metrics::NodeMetrics,
     quarantine::{Quarantine, Suspect},
     restore::Restore,
-    spend::{NotFinal, Requests},
+    spend::Requests,
 };
 use lightning::ln::types::ChannelId;
 
@@ -162,8 +162,12 @@ impl Node {
     }
 
     async fn confirm_failure(&self, name: &str) -> Result<(), Error> {
-        let confirmed = self.restore.final_failure_with(self.work(Ok(()))).await;
-        confirmed.map_err(if name == "fence" { NotFinal::into_refusal } else { Error::from })
+        let search = self.work(Ok(()));
+        if name == "fence" {
+            self.restore.confirm_failures(search).await
+        } else {
+            self.restore.final_failure(search).await
+        }
     }
 
     async fn work<T>(&self, result: T) -> T {

@@ -21,21 +21,21 @@ use holdfast_payments::{
     records::{self, current_payment_message, invoice_message, payment_message, undecided_message},
 };
 use holdfast_proto::{
+    client_key::Rail,
     error::Error,
     node::{
         Word, count, duration, signed, timestamp, unix_ms,
         v1::{self, list_payments_request::Start},
     },
-    rule::Rule,
     scope::Scope,
 };
 use holdfast_requests::{
     calls::{
-        key_use,
+        key_use::KeyUse,
         parse::{hash, time},
     },
     gateways,
-    restore::{MAY_BE_LOST, Restore},
+    restore::View,
 };
 
 use super::{Replica, Role, members};
@@ -208,17 +208,7 @@ impl Backend for Replica {
             if !request.payment_id.is_empty() {
                 return Err(Error::misuse("idempotency_key", "excludes payment_id: give only one of them"));
             }
-            let row = self.reader.attempt(&request.idempotency_key).await?;
-            if row.is_none() {
-                key_use::must_not_be_withdrawal(&*self.reader, &request.idempotency_key).await?;
-                self.may_deny().await?;
-                if self.node().is_some_and(|node| node.restore().is_undecided()) {
-                    return Err(Error::refused(Rule::DatabaseBehind, MAY_BE_LOST));
-                }
-            }
-            return row
-                .map(payment_message)
-                .ok_or_else(|| Error::NotFound("no payment has this idempotency key".into()));
+            return self.attempt_of_key(&request.idempotency_key).await.map(payment_message);
         }
         let id = hash("payment_id", &request.payment_id)?;
         let direction = direction(request.direction)?;
@@ -241,15 +231,14 @@ impl Backend for Replica {
         self.must_be_current(row.as_ref()).await?;
         let is_inbound = row.as_ref().map(|row| row.direction).or(direction) == Some(Direction::Inbound);
         if row.as_ref().is_none_or(|row| !is_inbound && row.status == PaymentStatus::Failed) {
-            self.may_deny().await?;
-            if !is_inbound && let Some(node) = self.node() {
-                if row.is_none() && node.restore().is_undecided() {
-                    return Err(Error::refused(Rule::DatabaseBehind, MAY_BE_LOST));
-                }
-                if node.restore().may_lack_payments() {
-                    // An error would fail each list and stream that has the old failure.
-                    return Ok(undecided_message(id, row));
-                }
+            let view = self.restore_view().await?;
+            view.may_spend()?;
+            if !is_inbound && row.is_none() {
+                view.may_deny(Rail::Lightning)?;
+            }
+            if !is_inbound && view.may_lack_payments {
+                // An error would fail each list and stream that has the old failure.
+                return Ok(undecided_message(id, row));
             }
         }
         if row.is_none() {
@@ -311,8 +300,8 @@ impl Backend for Replica {
             row.direction == Direction::Outbound && row.status == PaymentStatus::Failed
         };
         let doubts_failures = match self.node() {
-            Some(node) => node.restore().may_lack_payments(),
-            None => rows.iter().any(is_failure) && Restore::is_undecided_in(&*self.reader).await?,
+            Some(node) => node.restore().view().may_lack_payments,
+            None => rows.iter().any(is_failure) && View::of_standby(&*self.reader).await?.may_lack_payments,
         };
         let shown = |row: holdfast_model::PaymentRow| match doubts_failures && is_failure(&row) {
             true => undecided_message(row.payment_id, Some(row)),
@@ -350,7 +339,7 @@ impl Backend for Replica {
         let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
         self.must_be_current(row.as_ref()).await?;
         match &row {
-            None => self.may_deny().await.and(claim.must_be_decided())?,
+            None => self.restore_view().await?.may_spend().and(claim.must_be_decided())?,
             // Only a payment that was restored from its receipt has neither.
             Some(row) if row.status == PaymentStatus::Succeeded && row.invoice.is_none() && row.preimage.is_none() => {
                 let why = "this hash is paid, but the database has lost its invoice: see `holdfast payment show`";
@@ -453,14 +442,23 @@ impl Replica {
         }
     }
 
+    async fn attempt_of_key(&self, key: &str) -> Result<holdfast_model::PaymentRow, Error> {
+        // Clients poll, and nobody refunds after this answer, so one query is enough for it.
+        if let Some(row) = self.reader.attempt(key).await?.filter(|row| row.status != PaymentStatus::Failed) {
+            return Ok(row);
+        }
+        let used = KeyUse::of(key, None, &*self.reader).await?;
+        match used.attempt()? {
+            Some(row) => Ok(row.clone()),
+            None => Err(used.not_found(Rail::Lightning, &self.restore_view().await?)),
+        }
+    }
+
     /// After a loss of commits, only a leader that is no longer held may answer "failed" or "not found".
-    async fn may_deny(&self) -> Result<(), Error> {
+    async fn restore_view(&self) -> Result<View, Error> {
         match self.node() {
-            Some(node) => node.admit().await,
-            None if Restore::has_recent_loss(&*self.reader).await? => {
-                Err(Error::unavailable("the database has lost commits, so only the leader can tell: ask it"))
-            }
-            None => Ok(()),
+            Some(node) => node.admit().await.map(|()| node.restore().view()),
+            None => View::of_standby(&*self.reader).await,
         }
     }
 

@@ -107,8 +107,8 @@ CREATE OR REPLACE FUNCTION holdfast.apply_keys(keys holdfast.payment_keys[]) RET
 DECLARE
     inserted bigint;
 BEGIN
-    INSERT INTO holdfast.payment_keys (key, request, payment_id, is_attempt)
-    SELECT key, request, payment_id, is_attempt FROM unnest(keys) ON CONFLICT DO NOTHING;
+    INSERT INTO holdfast.payment_keys (key, request, payment_id, kind)
+    SELECT key, request, payment_id, kind FROM unnest(keys) ON CONFLICT DO NOTHING;
     GET DIAGNOSTICS inserted = ROW_COUNT;
     IF inserted = cardinality(keys) THEN
         RETURN;

@@ -54,11 +54,24 @@ CREATE OR REPLACE TRIGGER scope_new AFTER INSERT ON holdfast.payment_keys
 CREATE OR REPLACE TRIGGER scope_released AFTER DELETE ON holdfast.payment_keys
     FOR EACH ROW WHEN (starts_with(OLD.key, 'scope:')) EXECUTE FUNCTION holdfast.scope_key();
 
+-- A scope hashes its client's key if that exceeds 256 bytes with the prefix, and the prefix of a withdrawal is six bytes longer
+-- than that of a payment. For a payment's key that fits only the shorter one, this returns what a withdrawal makes of it.
+CREATE OR REPLACE FUNCTION holdfast.hashed_for_withdrawal(p_key text) RETURNS text LANGUAGE plpgsql IMMUTABLE PARALLEL SAFE AS $$
+DECLARE
+    of_scope CONSTANT text := 'scope:' || split_part(p_key, ':', 2);
+BEGIN
+    IF NOT starts_with(p_key, of_scope || ':spend:') OR length(convert_to(p_key, 'UTF8')) <= 250 THEN
+        RETURN NULL;
+    END IF;
+    RETURN of_scope || ':transaction:' || encode(sha256(convert_to(substr(p_key, length(of_scope || ':spend:') + 1), 'UTF8')), 'hex');
+END
+$$;
+
 CREATE OR REPLACE FUNCTION holdfast.give_owner(p_prefix text, p_id bytea) RETURNS boolean LANGUAGE plpgsql AS $$
 BEGIN
     -- A prefix is scope:NAME:KIND:. The payer of an internal payment has a key of another kind for the same id.
-    INSERT INTO holdfast.payment_keys (key, request, payment_id)
-    SELECT p_prefix || 'assigned:' || encode(p_id, 'hex'), p_id, p_id
+    INSERT INTO holdfast.payment_keys (key, request, payment_id, kind)
+    SELECT p_prefix || 'assigned:' || encode(p_id, 'hex'), p_id, p_id, 'owner'
     WHERE NOT EXISTS (
         SELECT FROM holdfast.payment_keys
         WHERE payment_id = p_id AND starts_with(key, 'scope:') AND split_part(key, ':', 3) = split_part(p_prefix, ':', 3));

@@ -253,7 +253,7 @@ COMMENT ON COLUMN holdfast_public.deposits.updated_at IS 'When it last changed.'
 -- is the one whose request is that BOLT 11 invoice. For any other payment, both count, so that neither allows a refund.
 CREATE OR REPLACE VIEW holdfast.attempt_keys AS
 SELECT k.key, k.payment_id, k.at, k.failed_attempt FROM holdfast.payment_keys k
-WHERE COALESCE(k.is_attempt,
+WHERE COALESCE(k.kind = 'attempt',
     -- With `i.direction = 'inbound'`, Postgres would read all inbound payments if its statistics take them for rare.
     NOT EXISTS (SELECT FROM holdfast.payments i
         WHERE i.payment_id = k.payment_id AND i.direction <> 'outbound' AND i.created_at = k.at OFFSET 0)
@@ -264,6 +264,24 @@ WHERE COALESCE(k.is_attempt,
                 int8send(6) || 'bolt11'::bytea || int8send(32) || k.payment_id || int8send(8) || int8send(a.amount_msat)))
         OFFSET 0));
 COMMENT ON VIEW holdfast.attempt_keys IS 'The keys that belong to an attempt to pay. Join it with the outbound payments.';
+
+-- The index of an address, and the user id of a channel, are padded with zeros. A key that nothing explains counts as that of a
+-- transaction, so that it allows no refund.
+CREATE OR REPLACE FUNCTION holdfast.infer_key_kind(p_key text, p_request bytea, p_id bytea) RETURNS text
+LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
+BEGIN
+    RETURN CASE
+        WHEN p_request = p_id THEN 'failed-withdrawal'
+        WHEN EXISTS (SELECT FROM holdfast.attempt_keys k WHERE k.key = p_key)
+            AND EXISTS (SELECT FROM holdfast.payments p WHERE p.payment_id = p_id AND p.direction <> 'inbound') THEN 'attempt'
+        WHEN substr(p_id, 5) = decode(repeat('00', 28), 'hex') THEN 'address'
+        WHEN substr(p_id, 17) = decode(repeat('00', 16), 'hex') THEN 'channel'
+        WHEN EXISTS (SELECT FROM holdfast.payments p WHERE p.payment_id = p_id AND p.direction <> 'outbound') THEN 'invoice'
+        WHEN EXISTS (SELECT FROM holdfast.offers o WHERE o.offer_id = p_id) THEN 'offer'
+        ELSE 'transaction' END;
+END
+$$;
+COMMENT ON FUNCTION holdfast.infer_key_kind IS 'The kind of a key that 0.9 or an earlier version has written, by what its id names.';
 
 CREATE OR REPLACE VIEW holdfast_public.payment_attempts AS
 SELECT k.key AS idempotency_key, encode(a.payment_id, 'hex') AS payment_id, a.status, a.amount_msat, a.fee_msat,

@@ -12,7 +12,12 @@ use std::{
 };
 
 use holdfast_ops::{progress, trace::TARGET};
-use holdfast_proto::{error::Error, rule::Rule, signer::v1, tls::Credentials};
+use holdfast_proto::{
+    error::{Error, is_guard_behind},
+    rule::Rule,
+    signer::v1,
+    tls::Credentials,
+};
 use tokio::runtime::{Handle, RuntimeFlavor};
 use tracing::Span;
 
@@ -145,7 +150,7 @@ impl Session {
             error if must_wait(call, &error) => self.end(Fatal::Deadline { call, why: error.to_string() }),
             // LDK must not wait for the end of a pause under its locks, because it has to claim money meanwhile. It
             // repeats the call in `signer_unblocked`.
-            error if is_paused(&error) || is_behind(&error) => self.defer(call, error),
+            error if is_paused(&error) || is_guard_behind(&error) => self.defer(call, error),
             // The signers' watchtower punishes first, or they wait for the peers. LDK asks again.
             Error::Refused { rule: Rule::PenaltyDeferred | Rule::Listening, why } => self.defer(call, why),
             // An operator may still give it a pass. LDK asks again until then.
@@ -172,7 +177,7 @@ impl Session {
     /// Makes a call that cannot fail in LDK, so it also waits for the end of a pause. The signer never pauses key
     /// agreement, gossip or keys.
     pub(crate) fn demand<T>(&self, call: &'static str, attempt: impl Fn(&dyn Transport) -> Result<T, Error>) -> T {
-        let passes = |error: &Error| is_undecided(error) || is_paused(error) || is_behind(error);
+        let passes = |error: &Error| is_undecided(error) || is_paused(error) || is_guard_behind(error);
         match self.repeat_while(call, passes, attempt).map_err(|error| self.refusal(call, error, || false)) {
             Ok(answer) => answer,
             Err(Refused) => self.end(Fatal::Refused { call, why: "see the log".into() }),
@@ -252,7 +257,7 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Whether to repeat a call until the deadline, because LDK must not get an `Err`.
 pub(crate) fn must_wait(call: &str, error: &Error) -> bool {
     // LDK closes a channel if it cannot validate a state. An operator may still repair the guard.
-    is_undecided(error) || is_behind(error) && call.starts_with("validate_")
+    is_undecided(error) || is_guard_behind(error) && call.starts_with("validate_")
 }
 
 /// Whether no signer has decided the call.
@@ -279,14 +284,9 @@ pub(crate) fn is_paused(error: &Error) -> bool {
     matches!(error, Error::Refused { rule: Rule::Paused, .. })
 }
 
-/// The guard has lost records. An operator can repair it.
-pub(crate) fn is_behind(error: &Error) -> bool {
-    matches!(error, Error::Refused { rule: Rule::GuardBehind, .. })
-}
-
 /// Whether a refusal concerns all channels, so that closing one is no remedy.
 pub(crate) fn stops_node(error: &Error) -> bool {
-    is_paused(error) || is_behind(error)
+    is_paused(error) || is_guard_behind(error)
 }
 
 /// Blocks, and lets the other tasks of a multi-threaded tokio runtime continue.

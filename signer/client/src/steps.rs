@@ -28,7 +28,7 @@ use std::{
 
 use bitcoin::Txid;
 use holdfast_proto::{
-    error::Error,
+    error::{Error, is_guard_behind},
     lightning::{ChannelRef, CommitmentFields, CommitmentNumber, htlc_to_wire},
     signer::v1::{self, step::Call, step_answer::Answer},
 };
@@ -45,7 +45,7 @@ pub use self::forwards::{Cover, Forward};
 use self::{refusals::concerns_content, trimmed::funding_of};
 use crate::{
     points::{Channels, Known},
-    session::{Refused, Session, exceeds_limit, is_behind, is_paused, off_the_workers},
+    session::{Refused, Session, exceeds_limit, is_paused, off_the_workers},
     transport::Transport,
 };
 
@@ -473,7 +473,7 @@ impl Turn<'_> {
                 None
             }
             // The fact must be sent again.
-            Err(error) if is_behind(&error) || is_paused(&error) || exceeds_limit(&error) => {
+            Err(error) if is_guard_behind(&error) || is_paused(&error) || exceeds_limit(&error) => {
                 if state.held.insert(fact.channel) && exceeds_limit(&error) {
                     tracing::error!(call, %error, "the signer refused");
                 }

@@ -141,9 +141,6 @@ impl Thief {
         self.operate(async |mut signer| signer.set_limits(limits).await).unwrap();
     }
 
-    /// The rule of a request that waits for approvers.
-    pub const PENDING: &str = "approval-pending";
-
     /// Asserts that this rule has refused a request. Then an operator gives the pass that the refusal names.
     #[track_caller]
     pub fn pass(&self, rule: &str, refused: Result<(), Error>) {
@@ -422,6 +419,9 @@ pub const PROBE: u8 = 255;
 pub fn hash_of(payment: u8) -> Vec<u8> {
     sha256::Hash::hash(&vec![payment; if payment == PROBE { 64 } else { 32 }]).to_byte_array().to_vec()
 }
+
+/// The rule of a request that waits for approvers.
+pub const PENDING: &str = "approval-pending";
 
 /// Asserts that this rule has refused a request.
 #[track_caller]

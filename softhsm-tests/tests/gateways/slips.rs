@@ -53,9 +53,12 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
         assert_eq!(cause(&as_payment), ["INTERNAL", "key-in-use"]);
     }
     assert_eq!(cause(&look_up(&shop, "batch").await?), ["NOT_FOUND", ""]);
+    for query in ["wallet/withdrawal?idempotency_key=%20own", "payment?idempotency_key=own%20"] {
+        let (_, doubt) = shop.call(&format!("GET /holdfast/v1/{query}"), Value::Null).await?;
+        assert_eq!(cause(&doubt), ["INTERNAL", "key-in-use"], "{query}");
+    }
     for (query, field) in [
-        ("wallet/withdrawal?idempotency_key=%20own", "idempotency_key"),
-        ("payment?idempotency_key=own%20", "idempotency_key"),
+        ("payment?idempotency_key=unused%20", "idempotency_key"),
         ("payment?idempotency_key=own&direction=PAYMENT_DIRECTION_INBOUND", "direction"),
     ] {
         let (_, refusal) = shop.call(&format!("GET /holdfast/v1/{query}"), Value::Null).await?;
@@ -96,6 +99,7 @@ async fn p2_a_withdrawal_needs_its_amount_and_can_be_followed_by_its_key() -> Re
     let respell = "UPDATE holdfast.payment_keys SET key = $1 WHERE key LIKE 'sw%'";
     postgres.execute(respell, &[&"sw\u{fffd}ep"]).await?;
     assert_eq!(with_header(&whole, SEND, b"sw\xe9ep", &repeat).await?, swept);
+    assert_eq!(cause(&look_up(&whole, "sw%C3%A9ep").await?), ["INTERNAL", "key-in-use"]);
     postgres.execute(respell, &[&"sweep "]).await?;
     assert_eq!(whole.ok(SEND, json!({ "address": payee(4), "idempotency_key": "sweep " })).await?, swept);
     assert_eq!(look_up(&whole, "sweep%20").await?["txid"], swept["txid"]);

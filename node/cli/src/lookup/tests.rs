@@ -112,7 +112,7 @@ async fn a_record_without_signatures_is_refused_although_the_resolver_vouches_fo
 #[tokio::test]
 async fn a_repeated_key_does_not_read_as_a_payment_that_was_never_made() {
     let quoted = Error::NotFound("idempotency_key is only a word here".into());
-    let in_use = holdfast_proto::error::Error::may_be_done(Rule::KeyInUse, "other words");
+    let in_use = Error::may_be_done(Rule::KeyInUse, "other words");
     for (trouble, is_repeated) in [(in_use, true), (Error::misuse("idempotency_key", "other"), true), (quoted, false)] {
         let world = World::start(Fake { trouble: Some(trouble), ..Fake::leading() }).await;
         let line = ["pay", &format!("fixed@{}", world.host), "--idempotency-key", "k"];

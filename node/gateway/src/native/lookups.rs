@@ -31,7 +31,8 @@ pub(super) async fn cancel_withdrawal(
     ask!(call, cancel_withdrawal, request).await.map_err(|status| unless_trimmed(&key, status))
 }
 
-/// HTTP removes the whitespace around a header's value, so a request may have paid under the trimmed key.
+/// HTTP removes the whitespace around a header's value, so a request may have paid under the trimmed key. The leader
+/// looks for that too, but cannot if a scope has hashed the key.
 fn unless_trimmed(key: &str, status: Status) -> Status {
     if status.code() != Code::NotFound || key.trim() == key {
         return status;

@@ -3,6 +3,7 @@
 use holdfast_model::PaymentStatus;
 use holdfast_payments::records::{payment_message, undecided_message};
 use holdfast_proto::{
+    client_key::Rail,
     error::Error,
     node::v1::{self, fence_request::Subject, submit_request::Call},
 };
@@ -10,7 +11,7 @@ use holdfast_requests::{
     calls::parse,
     gateways::{Spending, Submission},
     quarantine::Suspect,
-    spend::{NotFinal, Permit},
+    spend::Permit,
 };
 
 use super::LightningNode;
@@ -82,9 +83,10 @@ impl LightningNode {
                     self.calls.committed().await?;
                 }
                 let row = self.payments.sending.outbound_row(id).await?;
+                let view = self.restore().view();
                 let may_be_paid = match &row {
-                    Some(row) => row.status == PaymentStatus::Failed && self.restore().may_lack_payments(),
-                    None => self.restore().is_undecided(),
+                    Some(row) => row.status == PaymentStatus::Failed && view.may_lack_payments,
+                    None => view.is_undecided,
                 };
                 if may_be_paid {
                     // An error would hold up the gateway's whole stream.
@@ -93,16 +95,19 @@ impl LightningNode {
                 row
             }
             Subject::IdempotencyKey(key) => {
-                let row = self.calls.reader().attempt(&key).await?;
-                if row.is_none() {
-                    self.restore().must_be_decided()?;
+                let used = self.calls.use_of(&key).await?;
+                match used.attempt()? {
+                    Some(row) => Some(row.clone()),
+                    None => match used.not_found(Rail::Lightning, &self.restore().view()) {
+                        Error::NotFound(_) => None,
+                        doubt => return Err(doubt),
+                    },
                 }
-                row
             }
             Subject::Payments(_) | Subject::Withdrawals(_) | Subject::Failures(_) => None,
         };
         if confirms_failures {
-            self.restore().final_failure().await.map_err(NotFinal::into_refusal)?;
+            self.restore().confirm_failures(async { Ok(()) }).await?;
         }
         Ok(v1::FenceResponse { payment: row.map(payment_message) })
     }

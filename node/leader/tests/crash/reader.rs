@@ -193,8 +193,14 @@ impl Reader for Invoices {
         unserved()
     }
 
-    async fn has_record(&self, _: &str, _: &str) -> Result<bool, ReadError> {
+    async fn record(&self, _: &str, _: &str) -> Result<Option<Vec<u8>>, ReadError> {
         unserved()
+    }
+
+    async fn unhashed_key(&self, hashed: &str) -> Result<Option<String>, ReadError> {
+        *self.reads.lock().unwrap() += 1;
+        let is_it = |key: &&String| *key != hashed && Scope::as_kind(key, OwnedKind::Transaction) == hashed;
+        Ok(self.keys.lock().unwrap().keys().find(is_it).cloned())
     }
 
     async fn records(&self, _: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {

@@ -157,8 +157,8 @@ impl Memory {
                     }
                 }
                 Effect::PaymentPart(part) => drop(self.parts.entry(part.part_id).or_insert_with(|| part.clone())),
-                Effect::PaymentKey { key, request, payment_id, .. } => {
-                    let row = KeyRow { request: *request, payment_id: *payment_id };
+                Effect::PaymentKey { key, request, payment_id, kind } => {
+                    let row = KeyRow { request: *request, payment_id: *payment_id, kind: *kind };
                     self.invoices.keys.lock().unwrap().insert(key.clone(), row);
                 }
                 Effect::KeyReleased { key } => _ = self.invoices.keys.lock().unwrap().remove(key),

@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::{Amount, FeeRate, OutPoint, ScriptBuf, TxOut, Txid, hashes::Hash, secp256k1::PublicKey};
-use holdfast_model::{Effect, Opening};
+use holdfast_model::{Effect, KeyKind, Opening};
 use holdfast_proto::{
     Message, closing,
     error::Error,
@@ -145,7 +145,7 @@ impl Channels {
                 self.fundings.begin(locked, id, source, channels).map_err(|error| blame(misuse("node_id", error)))?;
                 self.fundings.leave_out(locked, id, unusable);
                 if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(user_id::to_name(id)));
+                    self.calls.queue().effect(key.stands_for(KeyKind::Channel, user_id::to_name(id)));
                 }
                 for (peer, address) in peers.iter().filter(|(_, address)| !address.is_empty()).cloned() {
                     self.calls.queue().effect(Effect::PeerAdded { node_id: peer.serialize(), address });

@@ -14,7 +14,10 @@ use std::{sync::Arc, time::Duration};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_proto::{error::Error, node::v1, rule::Rule};
-use holdfast_requests::{calls::pending::PendingSend, clock::unix_now};
+use holdfast_requests::{
+    calls::{key_use::Stored, pending::PendingSend},
+    clock::unix_now,
+};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::{
@@ -34,29 +37,40 @@ impl Onchain {
         Ok(all.into_iter().map(Into::into).collect())
     }
 
-    pub async fn cancel_withdrawal(&self, request: v1::CancelWithdrawalRequest) -> Result<v1::Withdrawal, Error> {
+    pub async fn cancel_withdrawal(
+        self: &Arc<Self>,
+        request: v1::CancelWithdrawalRequest,
+    ) -> Result<v1::Withdrawal, Error> {
         self.calls.must_run()?;
         let key = &request.idempotency_key;
         // A leader of version 0.3 sends a repeated request, and leaves its record open.
-        if self.calls.reader().payment_key(key).await?.is_none() {
+        if !matches!(self.calls.use_of(key).await?.stored, Stored::Done(_)) {
             self.change_withdrawal(key, |it| it.fail(Rule::Cancelled, "the withdrawal was cancelled"))?;
         }
-        if let Some(pending) = PendingSend::get(&self.kv, key)?.filter(|it| !it.is_signed) {
+        let used = self.calls.use_of(key).await?;
+        if let Stored::Pending(pending) = &used.stored
+            && !pending.is_signed
+        {
             return Err(pending.error());
         }
         self.publish_failure(key).await?;
         let found = Withdrawal::get(&self.kv, key)?;
         self.calls.committed().await?;
-        match found {
-            Some(it) if it.state == Status::Failed => Ok(it.into()),
-            Some(it) if it.state == Status::Unknown => Err(it.error()),
-            Some(it) if it.is_open() => Err(Error::unavailable("the withdrawal has just changed: repeat the call")),
-            // Only the key of a failed withdrawal has its request as its result.
-            None if self.calls.reader().payment_key(key).await?.is_none_or(|it| it.request == it.payment_id) => {
-                self.restore.doubt_if_undecided()?;
-                Err(Error::NotFound("no withdrawal waits under this key: see `holdfast wallet withdrawals`".into()))
+        let ended: v1::Withdrawal = match found {
+            Some(it) if it.state == Status::Unknown => return Err(it.error()),
+            Some(it) if it.is_open() => {
+                return Err(Error::unavailable("the withdrawal has just changed: repeat the call"));
             }
-            _ => Err(Error::refused(Rule::AlreadySent, "it is too late: repeat the request to see its transaction")),
+            Some(it) => it.into(),
+            // A client may refund after "not found", so this needs all the checks of a lookup.
+            None => Box::pin(self.get_withdrawal(v1::GetWithdrawalRequest { idempotency_key: key.clone() })).await?,
+        };
+        match ended.state() {
+            v1::WithdrawalState::Failed => used.must_allow_refund().map(|()| ended),
+            v1::WithdrawalState::Sent => {
+                Err(Error::refused(Rule::AlreadySent, "it is too late: repeat the request to see its transaction"))
+            }
+            _ => Err(Error::unavailable("the withdrawal has no outcome yet: look it up by its key")),
         }
     }
 
@@ -68,7 +82,7 @@ impl Onchain {
         }
         self.calls.committed().await?;
         self.restore.failed();
-        self.restore.final_failure_with(self.must_have_searched()).await?;
+        self.restore.final_failure(self.must_have_searched()).await?;
         // Only a leader of version 0.3 can have used the key of an open record.
         let used_for = self.calls.reader().payment_key(key).await?.map(|known| hex::encode(known.request));
         block_in_place(|| {

@@ -3,7 +3,7 @@
 use bitcoin::{OutPoint, Txid, hashes::Hash};
 use holdfast_proto::{error::Error, signer::v1::OrderState};
 use holdfast_requests::{
-    calls::{key_use::KeyUse, mempool::unavailable},
+    calls::{key_use::Stored, mempool::unavailable},
     spend::is_denial,
 };
 use holdfast_wallet::Pays;
@@ -33,15 +33,16 @@ impl Onchain {
         let hash = hex::encode(key.request);
         let used = self.calls.use_of(&key.key).await?;
         let record = Withdrawal::get(&self.kv, &key.key)?;
-        let key = match used {
-            KeyUse::Done(row) if row.request == failure_mark(&hash) => KeyFact::Closed,
-            KeyUse::Done(row) if key.matches(row.request) => {
+        let is_free = used.conflict().is_none();
+        let key = match used.stored {
+            Stored::Done(row) if row.request == failure_mark(&hash) => KeyFact::Closed,
+            Stored::Done(row) if key.matches(row.request) => {
                 let first = Txid::from_byte_array(row.payment_id);
                 let _held = self.settled.recall_versions(&[first]).await?;
                 KeyFact::Signed { first, fate: self.fate(first)? }
             }
-            KeyUse::Pending(pending) if pending.serves(key) => KeyFact::Pending(pending.error()),
-            KeyUse::Found(found) if key.matches(found.request) => {
+            Stored::Pending(pending) if pending.serves(key) => KeyFact::Pending(pending.error()),
+            Stored::Found(found) if key.matches(found.request) => {
                 // The signers know more versions of the transaction, as long as they can recognise the request.
                 if self.restore.loss_accepted_ms().is_some() && !request.message.order.is_empty() {
                     KeyFact::Unused
@@ -53,19 +54,20 @@ impl Onchain {
                     }
                 }
             }
-            KeyUse::Free if self.calls.conflict_on_other_rail(&key.key).await?.is_some() => KeyFact::Taken,
-            KeyUse::Free | KeyUse::Waited if record.as_ref().is_none_or(|it| it.request == hash) => KeyFact::Unused,
+            Stored::Unused if !is_free => KeyFact::Taken,
+            Stored::Unused | Stored::Waited if record.as_ref().is_none_or(|it| it.request == hash) => KeyFact::Unused,
             _ => KeyFact::Taken,
         };
         Ok(Facts { key, record, order: OrderFacts::default() })
     }
 
     pub(super) async fn load_order(&self, request: &Request) -> Result<OrderFacts, Error> {
-        let (restore, order) = (&self.restore, &request.message.order);
-        let loss = restore.loss_accepted_ms().map(|_| Loss {
-            may_hide_request: order.is_empty() && request.key.is_some() && restore.is_undecided(),
-            is_undecided: restore.is_undecided(),
-            may_lack_orders: restore.may_lack_orders(),
+        let order = &request.message.order;
+        let view = self.restore.view();
+        let loss = view.loss_accepted_ms.map(|_| Loss {
+            may_hide_request: order.is_empty() && request.key.is_some() && view.is_undecided,
+            is_undecided: view.is_undecided,
+            may_lack_orders: view.may_lack_orders,
         });
         let outcome = match self.calls.outcome_of_order(order).await {
             Err(error) if is_denial(&error) => {

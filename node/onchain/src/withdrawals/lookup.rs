@@ -11,16 +11,16 @@
 
 use std::{sync::Arc, time::Duration};
 
-use bitcoin::Txid;
+use bitcoin::{Txid, hashes::Hash};
 use holdfast_commit::stored;
-use holdfast_proto::{error::Error, node::v1};
+use holdfast_model::{KeyKind, KeyRow};
+use holdfast_proto::{client_key::Rail, error::Error, node::v1};
 use holdfast_requests::{
     calls::{
         idempotency::Key,
-        key_use::{self, FoundWithdrawal, KeyResult, KeyUse, record_name},
+        key_use::{FOUND_WITHDRAWALS, FoundWithdrawal, Stored, record_name},
     },
     gateways::Spending,
-    restore::may_be_done,
 };
 use tokio::time::timeout;
 
@@ -45,12 +45,11 @@ impl Onchain {
         self.must_have_searched().await?;
         let this = self.clone();
         let look_up = Box::pin(async move { this.look_up(&request.idempotency_key).await });
-        let busy = |_| Error::unavailable("a request with this key is under way: ask again");
-        let found = timeout(PATIENCE, self.calls.holding_key(Some(&key), look_up)).await.map_err(busy)??;
-        if found.as_ref().is_none_or(is_failure) {
-            self.must_be_final(&key.key, found.is_some()).await?;
+        let found = timeout(PATIENCE, self.calls.holding_key(Some(&key), look_up)).await.map_err(|_| busy())??;
+        match found {
+            Some(open) if !is_failure(&open) => Ok(open),
+            failure => self.deny(&key.key, failure).await,
         }
-        found.ok_or_else(|| Error::NotFound("no withdrawal has this idempotency key".into()))
     }
 
     /// Returns what is committed under the key.
@@ -64,17 +63,19 @@ impl Onchain {
             reason: reason.to_owned(),
             ..waited.clone().unwrap_or_default()
         };
-        let found = match used {
-            KeyUse::Done(row) => match KeyResult::read(self.calls.reader(), key, &row).await? {
-                KeyResult::Transaction(first) => Some(self.signed_withdrawal(key, first, waited).await?),
-                KeyResult::FailedWithdrawal if waited.is_none() => {
+        let found = match used.stored {
+            Stored::Done(row) => match row.kind {
+                KeyKind::Transaction => {
+                    Some(self.signed_withdrawal(key, Txid::from_byte_array(row.payment_id), waited).await?)
+                }
+                KeyKind::FailedWithdrawal if waited.is_none() => {
                     Some(with_state(v1::WithdrawalState::Failed, "denied", "it has failed more than 90 days ago"))
                 }
                 _ => waited,
             },
-            KeyUse::Pending(_) => Some(with_state(v1::WithdrawalState::Pending, "", "it waits for the signers")),
-            KeyUse::Found(found) => Some(self.signed_withdrawal(key, found.txid, waited).await?),
-            KeyUse::Waited | KeyUse::Free => waited,
+            Stored::Pending(_) => Some(with_state(v1::WithdrawalState::Pending, "", "it waits for the signers")),
+            Stored::Found(found) => Some(self.signed_withdrawal(key, found.txid, waited).await?),
+            Stored::Waited | Stored::Unused => waited,
         };
         self.calls.committed().await?;
         Ok(found)
@@ -91,23 +92,25 @@ impl Onchain {
         Ok(v1::Withdrawal { token_id, create_time, sequence, ..self.progress(key, first)?.into() })
     }
 
-    /// Fails unless a client may refund the key, which has either failed or is unknown.
-    async fn must_be_final(&self, key: &str, has_failed: bool) -> Result<(), Error> {
-        let restore = &self.restore;
-        restore.final_failure_with(self.admit_withdrawal()).await?;
-        restore.doubt_if_undecided()?;
-        if has_failed {
-            return Ok(());
+    /// Answers with the key's `failure`, or that it is unknown, once a client may refund it.
+    async fn deny(&self, key: &str, failure: Option<v1::Withdrawal>) -> Result<v1::Withdrawal, Error> {
+        self.restore.final_failure(self.admit_withdrawal()).await?;
+        let used = self.calls.use_of(key).await?;
+        if let Some(failure) = failure {
+            return self.restore.doubt_if_undecided().and(used.must_allow_refund()).map(|()| failure);
         }
-        key_use::must_not_be_payment(self.calls.reader(), key).await?;
+        if matches!(
+            used.stored,
+            Stored::Waited | Stored::Pending(_) | Stored::Done(KeyRow { kind: KeyKind::Transaction, .. })
+        ) {
+            // A withdrawal has begun since the lookup.
+            return Err(busy());
+        }
+        let mut view = self.restore.view();
+        // A repeat that was refused since the loss has shown that the loss does not concern this key.
         let refused_after = stored::read_or_skip(&self.kv, REFUSED, &record_name(key), stored::be_u64);
-        match restore.loss_accepted_ms() {
-            Some(loss) if refused_after != Some(loss) => Err(may_be_done(
-                "the database has lost commits that may have sent this withdrawal: repeat its request with the same \
-                 key, so that the node can ask the signers",
-            )),
-            _ => Ok(()),
-        }
+        view.loss_accepted_ms.take_if(|loss| refused_after == Some(*loss));
+        Err(used.not_found(Rail::Onchain, &view))
     }
 
     /// Remembers that a request was refused, and so that lost commits have not sent it.
@@ -132,17 +135,26 @@ impl Onchain {
     pub(super) async fn note_found(&self, key: Option<&Key>, txid: Txid) -> Result<(), Error> {
         let (Some(key), Some(_)) = (key, self.restore.loss_accepted_ms()) else { return Ok(()) };
         let found = FoundWithdrawal { request: key.request, txid };
-        let is_new = match self.calls.use_of(&key.key).await? {
-            KeyUse::Free | KeyUse::Waited => true,
-            KeyUse::Found(before) => before != found,
-            KeyUse::Pending(_) | KeyUse::Done(_) => false,
+        let is_new = match self.calls.use_of(&key.key).await?.stored {
+            Stored::Unused | Stored::Waited => true,
+            Stored::Found(before) => before != found,
+            Stored::Pending(_) | Stored::Done(_) => false,
         };
         if is_new {
-            found.put(&self.kv, &key.key);
+            // Cannot fail: it has only a text and numbers.
+            self.kv.put(
+                FOUND_WITHDRAWALS,
+                &record_name(&key.key),
+                serde_json::to_vec(&found).expect("it is valid JSON"),
+            );
             self.report_broadcast(&key.key, txid);
         }
         Ok(())
     }
+}
+
+fn busy() -> Error {
+    Error::unavailable("a request with this key is under way: ask again")
 }
 
 fn is_failure(withdrawal: &v1::Withdrawal) -> bool {

@@ -33,7 +33,7 @@ use std::sync::Arc;
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
-    calls::key_use::{self, KeyUse},
+    calls::key_use::Stored,
     gateways::Submission,
     spend::{Permit, is_denial},
 };
@@ -126,7 +126,10 @@ impl Onchain {
                 Ok(v1::SendCoinsResponse { waiting: Some((*record).into()), ..Default::default() })
             }
             State::Waiting(record) => Err(record.error()),
-            State::Failed(error) => Err(error),
+            State::Failed(error) => match &request.key {
+                Some(key) => self.calls.use_of(&key.key).await?.must_allow_refund().and(Err(error)),
+                None => Err(error),
+            },
             State::Pending(error) | State::Beaten(error) | State::Undecided(error) => return Err(error),
             State::Taken => Err(Box::pin(self.key_conflict(&request.message.idempotency_key)).await?),
             State::New | State::Lost { .. } | State::Failing => {
@@ -140,20 +143,19 @@ impl Onchain {
 
     /// Returns the error for a request whose key belongs to another.
     async fn key_conflict(&self, key: &str) -> Result<Error, Error> {
-        if let Some(conflict) = self.calls.conflict_on_other_rail(key).await? {
-            return Ok(conflict);
-        }
-        let used = self.calls.use_of(key).await?;
-        if let KeyUse::Done(row) = &used
+        let mut used = self.calls.use_of(key).await?;
+        if let Stored::Done(row) = used.stored
             && let first = Txid::from_byte_array(row.payment_id)
             && self.is_send(first)
         {
             let _held = self.settled.recall_versions(&[first]).await?;
             if self.paying(first).is_err_and(|error| is_denial(&error)) {
-                return Ok(key_use::taken());
+                used.note_double_spent();
             }
         }
-        used.conflict(self.calls.reader(), key).await
+        Ok(used
+            .conflict()
+            .unwrap_or_else(|| Error::unavailable("the use of this key has just changed: repeat the call")))
     }
 
     /// Broadcasts the transaction again, in case it never reached the network.

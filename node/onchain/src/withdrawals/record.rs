@@ -1,7 +1,7 @@
 //! The records of withdrawals that have waited for approval.
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
-use holdfast_model::Effect;
+use holdfast_model::{Effect, KeyKind};
 use holdfast_proto::{
     Message,
     error::Error,
@@ -79,7 +79,7 @@ impl Withdrawal {
     /// Uses up the key of a failed one, so that a repeat is still refused after its record has been deleted.
     pub(crate) fn close_key(&self) -> Effect {
         let mark = failure_mark(&self.request);
-        Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark, is_attempt: false }
+        Effect::PaymentKey { key: self.key.clone(), request: mark, payment_id: mark, kind: KeyKind::FailedWithdrawal }
     }
 
     pub fn is_open(&self) -> bool {

@@ -6,7 +6,7 @@
 use std::{str::FromStr, sync::Arc, time::Duration};
 
 use bitcoin::constants::ChainHash;
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_model::{Direction, Effect, KeyKind, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::{
     calls::{
@@ -93,7 +93,7 @@ impl Offers {
                     expires_at_s: expires.map(|expires| expires.as_secs()),
                 });
                 if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(offer_id));
+                    self.calls.queue().effect(key.stands_for(KeyKind::Offer, offer_id));
                 }
             });
         });

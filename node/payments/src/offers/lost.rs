@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bitcoin::constants::ChainHash;
-use holdfast_model::Effect;
+use holdfast_model::{Effect, KeyKind};
 use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 use holdfast_requests::{
     calls::{idempotency::Key, limits::MAX_DURATION, parse},
@@ -57,7 +57,7 @@ impl Offers {
             label: None,
             expires_at_s: offer.absolute_expiry().map(|expiry| expiry.as_secs()),
         };
-        let effects = [row].into_iter().chain(owner.map(|key| key.stands_for(offer_id)));
+        let effects = [row].into_iter().chain(owner.map(|key| key.stands_for(KeyKind::Owner, offer_id)));
         let queue = self.calls.queue();
         block_in_place(|| queue.with_state(|_| effects.for_each(|effect| queue.effect(effect))));
         self.calls.committed().await?;

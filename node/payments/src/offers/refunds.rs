@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::constants::ChainHash;
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_model::{Direction, Effect, KeyKind, PaymentChange, PaymentKind, PaymentStatus};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::{
@@ -152,7 +152,7 @@ impl Offers {
                     ..row
                 }));
                 if let Some(key) = key {
-                    self.calls.queue().effect(key.stands_for(hash));
+                    self.calls.queue().effect(key.stands_for(KeyKind::Invoice, hash));
                 }
                 Ok::<_, Error>(hash)
             })

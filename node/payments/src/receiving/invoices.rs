@@ -8,7 +8,7 @@ use holdfast_gossip::{
     hints::{parse_hop, route_hints},
     payment_router::ASKED_CLTV_DELTA,
 };
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
+use holdfast_model::{Direction, Effect, KeyKind, PaymentChange, PaymentKind, PaymentRow, PaymentStatus};
 use holdfast_proto::{Message, error::Error, node::v1, rule::Rule};
 use holdfast_requests::{
     calls::{
@@ -172,7 +172,7 @@ impl Receiving {
                 ..row
             }));
             if let Some(key) = key {
-                self.calls.queue().stateless_effect(key.stands_for(payment_hash));
+                self.calls.queue().stateless_effect(key.stands_for(KeyKind::Invoice, payment_hash));
             }
             // Under the mutex, or the commit may have begun, and this would wait for another one.
             Ok(self.calls.committed())

@@ -18,7 +18,6 @@ use holdfast_requests::{
     calls::{
         backlog::BacklogPermit,
         idempotency::{Asked, Key},
-        key_use,
         outcomes::{Outcomes, Watch},
     },
     gateways::{Subject, Submission},
@@ -118,10 +117,13 @@ impl Request {
         let (id, other) = (hex::encode(row.payment_id), "was used for another invoice with the same payment hash");
         Err(match self.key {
             Some(_) if row.status == PaymentStatus::Failed => Error::misuse("idempotency_key", other),
-            Some(_) => key_use::in_use(format!(
-                "this idempotency key {other}, and has begun payment {id}. Nothing more is paid: look that one up before \
+            Some(_) => Error::may_be_done(
+                Rule::KeyInUse,
+                format!(
+                    "this idempotency key {other}, and has begun payment {id}. Nothing more is paid: look that one up before \
                  you refund"
-            )),
+                ),
+            ),
             None if row.invoice.is_none() => {
                 let why =
                     "has this hash, and pays this or another invoice: ask the payee before you refund or pay again";

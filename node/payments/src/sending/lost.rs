@@ -53,7 +53,7 @@ impl Sending {
             // A retry may find the grant of its own failure, or one that an operator has decided.
             OrderState::InUse | OrderState::Uncertain if !is_retry => true,
             OrderState::Unknown | OrderState::InUse | OrderState::Uncertain => {
-                self.restore.may_lack_payments() || has_no_order && self.restore.is_undecided()
+                self.restore.view().may_lack_payments || has_no_order && self.restore.is_undecided()
             }
         })
     }

@@ -11,7 +11,7 @@ use std::{
 };
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
-use holdfast_model::Effect;
+use holdfast_model::{Effect, KeyKind};
 use holdfast_proto::{
     client_key::{ClientKey, Rail},
     error::Error,
@@ -66,14 +66,14 @@ impl Key {
         self.request == stored || self.former.contains(&stored)
     }
 
-    /// Assigns the key to `done`, the result of a request that is no Lightning payment. Commit this together with that result.
-    pub fn stands_for(self, done: [u8; 32]) -> Effect {
-        Effect::PaymentKey { key: self.key, request: self.request, payment_id: done, is_attempt: false }
+    /// Assigns the key to `done`, the result of its request. Commit this together with that result.
+    pub fn stands_for(self, kind: KeyKind, done: [u8; 32]) -> Effect {
+        Effect::PaymentKey { key: self.key, request: self.request, payment_id: done, kind }
     }
 
     /// Assigns the key to the newest attempt of an outbound payment. Commit this right after that payment's row.
     pub fn stands_for_attempt(self, payment_id: [u8; 32]) -> Effect {
-        Effect::PaymentKey { key: self.key, request: self.request, payment_id, is_attempt: true }
+        self.stands_for(KeyKind::Attempt, payment_id)
     }
 }
 

@@ -1,18 +1,27 @@
-//! Finds out what an idempotency key has been used for. All kinds of calls share one set of keys.
+//! Says what has become of an idempotency key. All kinds of calls share one set of keys.
 //!
-//! A client takes a refusal or "not found" to mean that nothing was paid under its key, and refunds. So a key under which
-//! money has moved, or still can, gets neither answer, even if the request differs or the client uses the wrong lookup.
+//! A client takes a refusal, "failed" or "not found" to mean that nothing was paid under its key, and refunds. So a key under
+//! which money has moved, or still can, gets none of these answers, even if the request differs, the key is spelled in
+//! another way, or the client uses the wrong lookup. Only [`KeyUse::not_found`] says that a key is unknown.
 
 use bitcoin::{Txid, hashes::Hash};
 use holdfast_commit::{kv::BufferedKv, stored};
-use holdfast_model::{Direction, KeyRow, PaymentRow, PaymentStatus, Reader};
-use holdfast_proto::{error::Error, node::v1::OwnedKind, rule::Rule, scope::Scope};
-use serde::{Deserialize, Serialize};
+use holdfast_model::{KeyKind, KeyRow, PaymentRow, PaymentStatus, Reader};
+use holdfast_proto::{
+    client_key::{ClientKey, FIELD, Rail},
+    error::Error,
+    rule::Rule,
+};
+use serde::{
+    Deserialize, Serialize,
+    de::{DeserializeOwned, IgnoredAny},
+};
 
 use super::{
     idempotency::fingerprint,
     pending::{self, PendingSend},
 };
+use crate::restore::View;
 
 /// The namespace of the withdrawals that have waited for approval. A trigger in the database turns each new state into an
 /// event.
@@ -20,9 +29,67 @@ pub const WITHDRAWALS: &str = "withdrawals";
 /// The namespace of the withdrawals whose key the database has lost, and whose transaction a repeated request has found.
 pub const FOUND_WITHDRAWALS: &str = "found-withdrawals";
 
-/// The furthest that a request has come under a key.
-pub enum KeyUse {
-    Free,
+/// All that is known about a key.
+pub struct KeyUse {
+    /// What this very spelling stands for. Only a request with the same spelling can be a repeat.
+    pub stored: Stored,
+    attempt: Option<Box<PaymentRow>>,
+    own: Option<Begun>,
+    /// What has begun under another spelling. That may be another client's key: `rené` and `renè` arrive alike in Latin-1.
+    other: Option<Begun>,
+}
+
+impl KeyUse {
+    /// Without `kv`, this reads only committed records, so any replica can call it.
+    pub async fn of(key: &str, kv: Option<&BufferedKv>, reader: &dyn Reader) -> Result<Self, Error> {
+        let key = ClientKey::parse(key)?;
+        // Each caller would copy these large futures, which would fill the stack of a debug build.
+        let (own, other) =
+            tokio::join!(Box::pin(read(key.as_str(), kv, reader)), Box::pin(read_others(key, kv, reader)));
+        let own = own?;
+        Ok(Self { other: other?, ..own })
+    }
+
+    /// Notes that the key's transaction can no longer confirm, which only the wallet knows.
+    pub fn note_double_spent(&mut self) {
+        self.own = self.own.take().map(|own| Begun { may_pay: false, ..own });
+    }
+
+    /// Returns the error for a request that would spend under this key, and is no repeat. `None` if it may begin.
+    ///
+    /// It may be the same payment in another form, such as a batch in another order. Even a failure under another spelling
+    /// allows no refund: version 0.9 may have paid this request after it, in lost commits.
+    pub fn conflict(&self) -> Option<Error> {
+        match self.other.as_ref().or(self.own.as_ref().filter(|own| own.may_pay)) {
+            Some(earlier) => Some(earlier.error()),
+            None => (!matches!(self.stored, Stored::Unused)).then(taken),
+        }
+    }
+
+    /// Call it before you answer "failed". Version 0.9 may have paid under another spelling too, such as the other rail's.
+    pub fn must_allow_refund(&self) -> Result<(), Error> {
+        self.other.as_ref().filter(|other| other.may_pay).map_or(Ok(()), |other| Err(other.error()))
+    }
+
+    /// Returns the attempt to pay over Lightning that began under this key, unless its failure would mislead the client.
+    pub fn attempt(&self) -> Result<Option<&PaymentRow>, Error> {
+        match self.attempt.as_deref() {
+            Some(failed) if failed.status == PaymentStatus::Failed => self.must_allow_refund().map(|()| Some(failed)),
+            attempt => Ok(attempt),
+        }
+    }
+
+    /// Answers a lookup that has found nothing on its rail. That is `NotFound` only if the client may refund.
+    pub fn not_found(&self, rail: Rail, view: &View) -> Error {
+        let wanted = if rail == Rail::Lightning { "payment" } else { "withdrawal" };
+        let doubt = self.own.as_ref().or(self.other.as_ref()).map(Begun::error).or(view.may_deny(rail).err());
+        doubt.unwrap_or_else(|| Error::NotFound(format!("no {wanted} has this idempotency key")))
+    }
+}
+
+/// The furthest that a request has come under one spelling of a key.
+pub enum Stored {
+    Unused,
     /// A withdrawal has waited for approval.
     Waited,
     /// The database has lost the key, and a repeated request has found its transaction.
@@ -41,156 +108,89 @@ pub struct FoundWithdrawal {
     pub txid: Txid,
 }
 
-impl FoundWithdrawal {
-    pub fn put(&self, kv: &BufferedKv, key: &str) {
-        // Cannot fail: it has only a text and numbers.
-        kv.put(FOUND_WITHDRAWALS, &record_name(key), serde_json::to_vec(self).expect("it is valid JSON"));
-    }
+/// A request that spends. One that may pay is greater than one that has failed.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct Begun {
+    may_pay: bool,
+    what: String,
 }
 
-impl KeyUse {
-    pub(super) async fn read(kv: &BufferedKv, reader: &dyn Reader, key: &str) -> Result<Self, Error> {
-        // In this order, because the pending record is deleted once its key is committed.
-        let pending = PendingSend::get(kv, key)?;
-        Ok(match (reader.payment_key(key).await?, pending) {
-            (Some(row), _) => Self::Done(row),
-            (None, Some(pending)) => Self::Pending(Box::new(pending)),
-            (None, None) => match stored::read(kv, FOUND_WITHDRAWALS, &record_name(key), stored::json)? {
-                Some(found) => Self::Found(found),
-                None if kv.get(WITHDRAWALS, &record_name(key)).is_some() => Self::Waited,
-                None => Self::Free,
-            },
-        })
-    }
-
-    /// Returns the error for a request that would spend under this key, which belongs to another request.
-    ///
-    /// It may be the same payment in another form, such as a batch in another order. It may also be for another payee, so
-    /// the caller never gets the earlier success.
-    pub async fn conflict(&self, reader: &dyn Reader, key: &str) -> Result<Error, Error> {
-        let earlier = match self {
-            Self::Free => return Ok(Error::unavailable("the use of this key has just changed: repeat the call")),
-            Self::Waited => "a withdrawal that has waited for approval".to_owned(),
-            Self::Found(found) => format!("transaction {}", found.txid),
-            Self::Pending(pending) => format!("transaction {}", pending.tx.compute_txid()),
-            Self::Done(row) => match KeyResult::read(reader, key, row).await? {
-                KeyResult::Payment(payment) if payment.status == PaymentStatus::Failed => return Ok(taken()),
-                KeyResult::FailedWithdrawal | KeyResult::NoSpending => return Ok(taken()),
-                KeyResult::Payment(payment) => format!("payment {}", hex::encode(payment.payment_id)),
-                KeyResult::Transaction(txid) => format!("transaction {txid}"),
-                KeyResult::Channel => format!("the opening of channel {}", hex::encode(&row.payment_id[..16])),
+impl Begun {
+    fn of(stored: &Stored, attempt: Option<&PaymentRow>) -> Option<Self> {
+        let (may_pay, what) = match stored {
+            Stored::Unused => return None,
+            Stored::Waited => (true, "a withdrawal that has waited for approval".to_owned()),
+            Stored::Found(found) => (true, format!("transaction {}", found.txid)),
+            Stored::Pending(pending) => (true, format!("transaction {}", pending.tx.compute_txid())),
+            Stored::Done(KeyRow { kind, payment_id: id, .. }) => match kind {
+                // A key whose payment has no row is unexplained, and so allows no refund.
+                KeyKind::Attempt => (
+                    attempt.is_none_or(|it| it.status != PaymentStatus::Failed),
+                    format!("payment {}", hex::encode(id)),
+                ),
+                KeyKind::Transaction => (true, format!("transaction {}", Txid::from_byte_array(*id))),
+                KeyKind::FailedWithdrawal => (false, "a withdrawal that has failed".to_owned()),
+                KeyKind::Channel => (true, format!("the opening of channel {}", hex::encode(&id[..16]))),
+                KeyKind::Invoice | KeyKind::Offer | KeyKind::Address | KeyKind::Owner => return None,
             },
         };
-        Ok(in_use(format!(
-            "this idempotency key was used for another request, which has begun {earlier}. Nothing more is paid: look \
-             that one up before you refund, or pay under a new key"
-        )))
+        Some(Self { may_pay, what })
+    }
+
+    fn error(&self) -> Error {
+        let remedy = "look that one up, with GetPayment or GetWithdrawal, before you refund or pay under a new key";
+        let why = format!("this idempotency key was used for another request, which has begun {}", self.what);
+        Error::may_be_done(Rule::KeyInUse, format!("{why}. Nothing more is paid: {remedy}"))
     }
 }
 
-/// What a committed key stands for.
-pub enum KeyResult {
-    /// The attempt to pay over Lightning that began under the key.
-    Payment(Box<PaymentRow>),
-    /// The first version of a transaction from the wallet.
-    Transaction(Txid),
-    Channel,
-    /// A withdrawal has waited for approval, and has failed.
-    FailedWithdrawal,
-    /// An invoice, an offer, an address, or the claim of a refund.
-    NoSpending,
+async fn read(key: &str, kv: Option<&BufferedKv>, reader: &dyn Reader) -> Result<KeyUse, Error> {
+    // In this order, because the pending record is deleted once its key is committed.
+    let pending = record(pending::NAMESPACE, key, kv, reader).await?;
+    let stored = match (reader.payment_key(key).await?, pending) {
+        (Some(row), _) => Stored::Done(row),
+        (None, Some(pending)) => Stored::Pending(pending),
+        (None, None) => match record(FOUND_WITHDRAWALS, key, kv, reader).await? {
+            Some(found) => Stored::Found(found),
+            None => {
+                record::<IgnoredAny>(WITHDRAWALS, key, kv, reader).await?.map_or(Stored::Unused, |_| Stored::Waited)
+            }
+        },
+    };
+    let is_attempt = matches!(stored, Stored::Done(KeyRow { kind: KeyKind::Attempt, .. }));
+    let attempt = if is_attempt { reader.attempt(key).await?.map(Box::new) } else { None };
+    Ok(KeyUse { own: Begun::of(&stored, attempt.as_deref()), stored, attempt, other: None })
 }
 
-impl KeyResult {
-    /// The row does not say which call has written it, so this goes by what its id names.
-    pub async fn read(reader: &dyn Reader, key: &str, row: &KeyRow) -> Result<Self, Error> {
-        let id = row.payment_id;
-        // The index of an address, and the user id of a channel, are padded with zeros.
-        let is_padded = |from: usize| id[from..].iter().all(|byte| *byte == 0);
-        Ok(if row.request == id {
-            Self::FailedWithdrawal
-        } else if let Some(payment) = reader.attempt(key).await? {
-            Self::Payment(Box::new(payment))
-        } else if is_padded(4) {
-            Self::NoSpending
-        } else if is_padded(16) {
-            Self::Channel
-        } else if reader.payment_in(id, Direction::Inbound).await?.is_some() || reader.offer(id).await?.is_some() {
-            Self::NoSpending
-        } else {
-            Self::Transaction(Txid::from_byte_array(id))
-        })
+async fn read_others(key: ClientKey<'_>, kv: Option<&BufferedKv>, reader: &dyn Reader) -> Result<Option<Begun>, Error> {
+    let mut spellings = key.other_spellings();
+    if key.may_be_hashed() {
+        spellings.extend(reader.unhashed_key(key.as_str()).await?);
     }
-}
-
-/// Fails if an on-chain withdrawal has this key. Call it before you answer that no Lightning payment has it.
-///
-/// It reads only committed records, so any replica can call it.
-pub async fn must_not_be_withdrawal(reader: &dyn Reader, key: &str) -> Result<(), Error> {
-    let key = Scope::as_kind(key, OwnedKind::Transaction);
-    let mut is_withdrawal = false;
-    // These come first, because the pending record is deleted once its key is committed.
-    for namespace in [WITHDRAWALS, FOUND_WITHDRAWALS, pending::NAMESPACE] {
-        is_withdrawal |= reader.has_record(namespace, &record_name(&key)).await?;
+    let mut most: Option<Begun> = None;
+    for spelling in spellings {
+        let begun = match read(&spelling, kv, reader).await {
+            // The database's encoding cannot hold this spelling.
+            Err(Error::Misuse { .. }) => None,
+            used => used?.own,
+        };
+        most = most.max(begun.map(|it| Begun { what: format!("{} under the key {spelling:?}", it.what), ..it }));
     }
-    if let Some(row) = reader.payment_key(&key).await? {
-        let result = KeyResult::read(reader, &key, &row).await?;
-        is_withdrawal |= matches!(result, KeyResult::Transaction(_) | KeyResult::FailedWithdrawal);
-    }
-    if is_withdrawal {
-        return Err(in_use(
-            "this idempotency key belongs to an on-chain withdrawal: look it up with GetWithdrawal, or \
-             `holdfast wallet withdrawal`",
-        ));
-    }
-    Ok(())
+    Ok(most)
 }
 
-/// Fails if a Lightning payment has this key. Call it before you answer that no withdrawal has it.
-pub async fn must_not_be_payment(reader: &dyn Reader, key: &str) -> Result<(), Error> {
-    match reader.attempt(&Scope::as_kind(key, OwnedKind::Spend)).await? {
-        Some(_) => Err(in_use(
-            "this idempotency key belongs to a Lightning payment: look it up with GetPayment, or \
-             `holdfast payment show --idempotency-key`",
-        )),
-        None => Ok(()),
-    }
-}
-
-/// Returns what a gateway makes of a scope's key if its client pays in the other way: on chain instead of over Lightning, or
-/// the reverse. A key without a scope has only one spelling.
-fn on_other_rail(key: &str) -> Option<String> {
-    let scope = Scope::of_key(key)?;
-    let rails = [(OwnedKind::Spend, OwnedKind::Transaction), (OwnedKind::Transaction, OwnedKind::Spend)];
-    let (_, other) = rails.into_iter().find(|(own, _)| key.starts_with(&scope.prefix(*own)))?;
-    Some(Scope::as_kind(key, other))
-}
-
-/// Even a failure on the other rail allows no refund: version 0.9 may have paid this request after it, in lost commits.
-pub(super) async fn conflict_on_other_rail(
-    kv: &BufferedKv,
-    reader: &dyn Reader,
-    key: &str,
-) -> Result<Option<Error>, Error> {
-    let Some(other) = on_other_rail(key) else { return Ok(None) };
-    let why = "this idempotency key was used for another request, which pays in the other way: over Lightning or on \
-               chain. Nothing more is paid: look that one up, and pay under a new key only if it has failed";
-    Ok((!matches!(KeyUse::read(kv, reader, &other).await?, KeyUse::Free)).then(|| in_use(why)))
-}
-
-/// The name under which calls with this key take turns. It is the same for both rails.
-pub(super) fn turn_name(key: &str) -> String {
-    Scope::as_kind(key, OwnedKind::Transaction)
+async fn record<T>(space: &str, key: &str, kv: Option<&BufferedKv>, reader: &dyn Reader) -> Result<Option<T>, Error>
+where
+    T: DeserializeOwned,
+{
+    let name = record_name(key);
+    let bytes = if let Some(kv) = kv { kv.get(space, &name) } else { reader.record(space, &name).await? };
+    Ok(bytes.map(|bytes| stored::parse(space, &name, &bytes, stored::json)).transpose()?)
 }
 
 /// The error for a request whose key belongs to another, under which nothing is paid.
-pub fn taken() -> Error {
-    Error::misuse("idempotency_key", "was used for another request")
-}
-
-/// The error for a call whose key belongs to another request, which may have paid.
-pub fn in_use(why: impl Into<String>) -> Error {
-    Error::may_be_done(Rule::KeyInUse, why)
+pub(super) fn taken() -> Error {
+    Error::misuse(FIELD, "was used for another request")
 }
 
 /// The name under which the records of this key are stored.

@@ -27,7 +27,9 @@ use holdfast_model::Reader;
 use holdfast_proto::{
     Message,
     error::Error,
+    node::v1::OwnedKind,
     rule::Rule,
+    scope::Scope,
     signer::v1::{GiveUp, OrderOutcome, PaymentNote, SignedOrder, approve_request::What},
 };
 use holdfast_signer_client::RemoteKeys;
@@ -39,7 +41,7 @@ use tokio::{
 
 use self::{
     idempotency::{Asked, Key, Turns},
-    key_use::KeyUse,
+    key_use::{KeyUse, Stored},
 };
 use crate::spend::Permit;
 
@@ -177,8 +179,7 @@ impl Calls {
         // An empty probe says that nothing will be spent.
         match self.approve(order, Some(What::Probe(Vec::new()))).await {
             // Repeating would not help: the signer cannot read the order, or no longer accepts its author.
-            Err(Error::Misuse { .. }) => Ok(()),
-            Err(Error::Refused { rule: Rule::Order, .. }) => Ok(()),
+            Err(Error::Misuse { .. } | Error::Refused { rule: Rule::Order, .. }) => Ok(()),
             dropped => dropped,
         }
     }
@@ -255,24 +256,21 @@ impl Calls {
     {
         self.confirm_pause().await;
         let (kv, reader) = (self.kv.clone(), self.reader.clone());
-        let turn = key.as_ref().map(|key| key_use::turn_name(&key.key));
+        let held = key.clone();
         let whole = async move {
             let Some(key) = key else { return work(Asked::Now(None)).await };
-            let elsewhere = Box::pin(key_use::conflict_on_other_rail(&kv, &*reader, &key.key));
-            let (used, elsewhere) = tokio::join!(KeyUse::read(&kv, &*reader, &key.key), elsewhere);
-            let asked = match (used?, elsewhere?) {
-                (KeyUse::Done(row), _) if key.matches(row.request) => Asked::Before(row.payment_id),
-                (KeyUse::Pending(pending), _) if pending.serves(&key) => return Err(pending.error()),
-                (_, Some(conflict)) => return Err(conflict),
-                (KeyUse::Free, None) => Asked::Now(Some(key)),
-                (other, None) if spends => return Err(Box::pin(other.conflict(&*reader, &key.key)).await?),
-                (KeyUse::Done(_) | KeyUse::Pending(_) | KeyUse::Found(_) | KeyUse::Waited, None) => {
-                    return Err(key_use::taken());
+            let used = KeyUse::of(&key.key, Some(&*kv), &*reader).await?;
+            let asked = match (&used.stored, used.conflict()) {
+                (Stored::Done(row), _) if key.matches(row.request) => {
+                    used.attempt().map(|_| Asked::Before(row.payment_id))?
                 }
+                (Stored::Pending(pending), _) if pending.serves(&key) => return Err(pending.error()),
+                (_, Some(conflict)) => return Err(if spends { conflict } else { key_use::taken() }),
+                (_, None) => Asked::Now(Some(key)),
             };
             work(asked).await
         };
-        self.turns.see_through(turn.as_deref(), whole).await
+        self.holding_key(held.as_ref(), whole).await
     }
 
     /// Like [`Self::once`], but `work` must find out itself whether the key was used.
@@ -281,16 +279,13 @@ impl Calls {
         key: Option<&Key>,
         work: impl Future<Output = Result<T, Error>> + Send + 'static,
     ) -> Result<T, Error> {
-        self.turns.see_through(key.map(|key| key_use::turn_name(&key.key)).as_deref(), work).await
+        // Calls on both rails take turns under the withdrawal's spelling.
+        let turn = key.map(|key| Scope::as_kind(&key.key, OwnedKind::Transaction));
+        self.turns.see_through(turn.as_deref(), work).await
     }
 
     pub async fn use_of(&self, key: &str) -> Result<KeyUse, Error> {
-        KeyUse::read(&self.kv, &*self.reader, key).await
-    }
-
-    /// Returns the error for a new request under a scope's key that its client has used on the other rail.
-    pub async fn conflict_on_other_rail(&self, key: &str) -> Result<Option<Error>, Error> {
-        key_use::conflict_on_other_rail(&self.kv, &*self.reader, key).await
+        KeyUse::of(key, Some(&*self.kv), &*self.reader).await
     }
 }
 

@@ -52,10 +52,6 @@ impl PendingSend {
         kv.get(NAMESPACE, &record_name(key)).is_some()
     }
 
-    pub fn get(kv: &BufferedKv, key: &str) -> Result<Option<Self>, Error> {
-        Ok(stored::read(kv, NAMESPACE, &record_name(key), stored::json)?)
-    }
-
     /// Leaves out damaged records, so that they stop no other withdrawal. Requests under their keys report them.
     pub fn all(kv: &BufferedKv) -> Vec<Self> {
         kv.names(NAMESPACE).iter().filter_map(|name| stored::read(kv, NAMESPACE, name, stored::json).ok()?).collect()

@@ -1,6 +1,7 @@
 //! Records which scope an address belongs to. The client's own key names only its index, which deposits do not show.
 
 use bitcoin::hashes::{Hash, sha256};
+use holdfast_model::KeyKind;
 use holdfast_proto::{error::Error, node::v1::OwnedKind, scope::Scope};
 
 use super::Gateways;
@@ -14,7 +15,7 @@ impl Gateways {
         let calls = self.calls.clone();
         let assigned = self.calls.once(key, move |asked| async move {
             let Asked::Now(Some(key)) = asked else { return Ok(()) };
-            calls.queue().effect(key.stands_for(id));
+            calls.queue().effect(key.stands_for(KeyKind::Owner, id));
             calls.committed().await
         });
         assigned.await

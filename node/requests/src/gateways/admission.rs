@@ -1,6 +1,7 @@
 //! Decides whether a call that a gateway has submitted may still spend, and charges its token once.
 
 use holdfast_proto::{
+    client_key::ClientKey,
     error::Error,
     node::{signed, v1},
     rule::Rule,
@@ -31,9 +32,6 @@ struct Charge {
 impl Submission {
     /// `key` is the idempotency key of the call.
     pub fn parse(request: &v1::SubmitRequest, key: &str) -> Result<Self, Error> {
-        if key.is_empty() {
-            return Err(Error::misuse("idempotency_key", "is needed in a submitted call"));
-        }
         let charge = |charge: &v1::TokenCharge| {
             Ok::<_, Error>(Charge {
                 limit_msat: limits::msat("daily_limit_msat", charge.daily_limit_msat)?,
@@ -42,7 +40,7 @@ impl Submission {
         };
         let has_token = request.charge.is_some() || !request.token_id.is_empty();
         Ok(Self {
-            key: key.to_owned(),
+            key: ClientKey::parse(key)?.as_str().to_owned(),
             arrived: request.arrived.unwrap_or_default().into(),
             token: has_token.then(|| name("token_id", &request.token_id)).transpose()?.map(str::to_owned),
             charge: request.charge.as_ref().map(charge).transpose()?,

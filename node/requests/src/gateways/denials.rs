@@ -22,7 +22,7 @@ use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::node::{signed, v1};
 
 use super::Spending;
-use crate::calls::idempotency::fingerprint;
+use crate::calls::key_use::record_name;
 
 const NAMESPACE: &str = "denials";
 /// The newest denial that was forgotten. It counts for every subject.
@@ -50,7 +50,7 @@ impl Subject<'_> {
     fn name(self) -> String {
         match self {
             Self::Payment(id) => format!("payment-{}", hex::encode(id)),
-            Self::Key(key) => format!("key-{}", hex::encode(fingerprint(&[key.as_bytes()]))),
+            Self::Key(key) => format!("key-{}", record_name(key)),
             Self::All(Spending::Payments) => "payments".into(),
             Self::All(Spending::Withdrawals) => "withdrawals".into(),
         }

@@ -9,7 +9,7 @@ use holdfast_proto::{error::Error, node::v1};
 
 use super::{BUDGETS, Gateways, Subject, Submission};
 use crate::{
-    calls::{key_use::KeyUse, pending::PendingSend},
+    calls::{key_use::Stored, pending::PendingSend},
     spend::is_denial,
 };
 
@@ -95,7 +95,7 @@ impl Gateways {
 
     /// Releases the key's reservation unless something has waited, is pending or was sent under it. Needs the key's turn.
     async fn release_unused(&self, token: Option<&str>, key: &str) -> Result<(), Error> {
-        if matches!(self.calls.use_of(key).await?, KeyUse::Free | KeyUse::Found(_)) {
+        if matches!(self.calls.use_of(key).await?.stored, Stored::Unused | Stored::Found(_)) {
             self.charge_withdrawal(token, key, 0);
         }
         Ok(())

@@ -89,11 +89,6 @@ impl Restore {
         self.kv.delete(ADDRESSES_LOST.0, ADDRESSES_LOST.1);
     }
 
-    /// Whether lost commits may have carried out an order that the signers do not know.
-    pub fn may_lack_orders(&self) -> bool {
-        self.kv.get(ORDERS_LOST.0, ORDERS_LOST.1).is_some()
-    }
-
     /// Notes a peer's proof that the channel has moved on. If the guard has lost that channel and the operator has accepted
     /// that, the rest of the node goes on (P9).
     pub fn note_proof(&self, channel: ChannelId, is_lost: bool) {
@@ -139,11 +134,6 @@ impl Restore {
         self.admit()
     }
 
-    pub(super) fn must_have_heard(&self) -> Result<(), Error> {
-        let why = "the node was away for long, and waits up to a minute to hear from its peers: repeat the call";
-        if self.is_listening() { Err(Error::unavailable(why)) } else { Ok(()) }
-    }
-
     /// The channels whose peers the node must hear or ask to close, even if LDK has closed them.
     pub fn awaited_channels(&self) -> Vec<ChannelId> {
         let mut channels: Vec<_> = self.unheard.borrow().iter().copied().collect();
@@ -154,30 +144,23 @@ impl Restore {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::Arc;
-
-    use holdfast_commit::kv::BufferedKv;
-
     use super::*;
+    use crate::restore::tests::empty;
 
     const CHANNEL: ChannelId = ChannelId([1; 32]);
 
-    fn restore() -> Restore {
-        Restore::load(Arc::new(BufferedKv::new(Arc::default(), [])), Default::default())
-    }
-
     #[test]
     fn p6_no_request_begins_and_no_failure_is_final_until_the_peers_were_heard() {
-        let restore = restore();
+        let restore = Restore::load(empty(), Default::default());
         restore.listen_for([CHANNEL].into());
-        assert!(matches!(restore.admit(), Err(Error::Unavailable { .. })) && restore.may_lack_payments());
+        assert!(matches!(restore.admit(), Err(Error::Unavailable { .. })) && restore.view().may_lack_payments);
         restore.heard(&CHANNEL);
-        assert!(restore.admit().is_ok() && !restore.may_lack_payments());
+        assert!(restore.admit().is_ok() && !restore.view().may_lack_payments);
     }
 
     #[test]
     fn p9_after_an_accepted_loss_a_proof_gives_up_only_its_channel() {
-        let restore = restore();
+        let restore = Restore::load(empty(), Default::default());
         let copies = OldCopies { serial: 7, held: false };
         restore.saw_old_copies(copies);
         assert!(restore.accept(&CommitLock::for_test(), []));

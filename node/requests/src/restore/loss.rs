@@ -4,14 +4,13 @@
 use std::time::Duration;
 
 use holdfast_commit::stored;
-use holdfast_model::Reader;
 use holdfast_proto::error::Error;
 
-use super::{MAY_BE_LOST, Restore, image};
+use super::{MAY_BE_LOST, Restore, image, may_be_done};
 use crate::clock::since_epoch;
 
 pub(super) const ACCEPTED_AT: (&str, &str) = ("signer", "loss-accepted-ms");
-const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
+pub(super) const UNDECIDED: (&str, &str) = ("signer", "loss-undecided");
 /// The Unix time after which the lost commits were made.
 const LOST_SINCE: (&str, &str) = ("signer", "loss-since-s");
 /// The sequence of the newest payment when the loss was accepted.
@@ -21,7 +20,7 @@ const NOTED: (&str, &str) = ("signer", "payments-noted");
 /// The commit of the guard through which the database has all payments in that journal.
 const JOURNAL: (&str, &str) = ("signer", "journal-through");
 /// Exists while a loss is undecided whose payments that journal may not all have.
-const GAP: (&str, &str) = ("signer", "loss-gap");
+pub(super) const GAP: (&str, &str) = ("signer", "loss-gap");
 /// For so long after a loss, the signers may know a payment that the database lacks.
 const REMEMBERED: Duration = Duration::from_secs(90 * 24 * 3600);
 
@@ -67,11 +66,6 @@ impl Restore {
         self.kv.put(GAP.0, GAP.1, vec![1]);
     }
 
-    /// Whether lost commits may have sent a payment that has no row, or have retried one whose row says "failed".
-    pub fn may_lack_payments(&self) -> bool {
-        self.may_be_behind() || self.kv.get(GAP.0, GAP.1).is_some()
-    }
-
     pub fn note_lost_since(&self, since_s: u64) {
         self.kv.put(LOST_SINCE.0, LOST_SINCE.1, since_s.to_be_bytes().to_vec());
     }
@@ -91,9 +85,9 @@ impl Restore {
         last.is_some_and(|last| sequence <= last)
     }
 
-    /// Call it before you answer that a request is unknown.
-    pub fn must_be_decided(&self) -> Result<(), Error> {
-        if self.is_undecided() { Err(Error::unavailable(MAY_BE_LOST)) } else { Ok(()) }
+    /// Answers "may be done" while a loss is undecided. Call it for a request that the signers could not recognise.
+    pub fn doubt_if_undecided(&self) -> Result<(), Error> {
+        if self.is_undecided() { Err(may_be_done(MAY_BE_LOST)) } else { Ok(()) }
     }
 
     /// Notes an operator's word that no such request was carried out.
@@ -104,18 +98,6 @@ impl Restore {
         self.failed();
     }
 
-    /// Tells a standby whether the leader has stored that a loss is undecided.
-    pub async fn is_undecided_in(reader: &dyn Reader) -> Result<bool, Error> {
-        Ok(reader.records(UNDECIDED.0).await?.iter().any(|(name, _)| name == UNDECIDED.1))
-    }
-
-    /// Whether a standby must leave "failed" and "not found" to the leader, which can ask the signers.
-    pub async fn has_recent_loss(reader: &dyn Reader) -> Result<bool, Error> {
-        let records = reader.records(ACCEPTED_AT.0).await?;
-        let is_recent = |bytes: &[u8]| stored::be_u64(bytes).is_none_or(is_remembered);
-        Ok(records.iter().any(|(name, bytes)| name == UNDECIDED.1 || name == ACCEPTED_AT.1 && is_recent(bytes)))
-    }
-
     /// When an operator has last accepted a loss, since the Unix epoch, unless the signers have forgotten that time.
     /// If the record is damaged, the loss counts as recent for ever, so the node keeps asking the signers about repeats.
     pub fn loss_accepted_ms(&self) -> Option<u64> {
@@ -124,7 +106,7 @@ impl Restore {
     }
 }
 
-fn is_remembered(accepted_ms: u64) -> bool {
+pub(super) fn is_remembered(accepted_ms: u64) -> bool {
     since_epoch().saturating_sub(Duration::from_millis(accepted_ms)) < REMEMBERED
 }
 

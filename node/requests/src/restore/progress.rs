@@ -37,7 +37,7 @@ impl Restore {
     }
 
     /// Waits until the signers would notice a database that lacks a failure, and so could still pay.
-    pub(crate) async fn failures_witnessed(&self) -> Result<(), Error> {
+    pub async fn failures_witnessed(&self) -> Result<(), Error> {
         let count = self.state().covers_failures;
         match self.is_reported_within(count, PATIENCE_FOR_FAILURE).await {
             true => Ok(()),

@@ -86,6 +86,7 @@ mod tests {
     use holdfast_proto::signer::v1::Progress;
 
     use super::*;
+    use crate::restore::tests::empty;
 
     const UPGRADE_HEIGHT: u32 = 800;
 
@@ -93,10 +94,6 @@ mod tests {
         let restore = Restore::load(kv.clone(), Progress { count: signers_count, ..Default::default() });
         restore.watch_payments_after(height);
         restore
-    }
-
-    fn empty() -> Arc<BufferedKv> {
-        Arc::new(BufferedKv::new(Arc::default(), []))
     }
 
     fn payment(lock_time: u32) -> Transaction {
@@ -115,7 +112,7 @@ mod tests {
         assert_eq!(next.advance([0, 0]), None, "a newer copy must not fall behind this one");
         assert!(next.accept(&CommitLock::for_test(), []));
         let last = lead(&kv, 0, UPGRADE_HEIGHT + 9);
-        assert!(last.admit().is_ok() && last.may_lack_orders() && last.may_lack_payments());
+        assert!(last.admit().is_ok() && last.view().may_lack_orders && last.view().may_lack_payments);
     }
 
     #[test]
@@ -132,7 +129,7 @@ mod tests {
         let restore = lead(&empty(), 1, UPGRADE_HEIGHT);
         restore.saw_unknown_payment(&payment(UPGRADE_HEIGHT + 1));
         assert!(restore.accept(&CommitLock::for_test(), []));
-        assert!(!restore.may_lack_orders(), "the signers still have them");
+        assert!(!restore.view().may_lack_orders, "the signers still have them");
         restore.decide();
         restore.saw_unknown_payment(&payment(UPGRADE_HEIGHT + 2));
         assert_eq!(restore.admit(), Ok(()));

@@ -64,9 +64,10 @@ impl Reader for PgReader {
         PgReader::records(self, primary).await
     }
 
-    async fn has_record(&self, primary: &str, key: &str) -> Result<bool, ReadError> {
-        let sql = "SELECT FROM holdfast.kv WHERE primary_namespace = $1 AND secondary_namespace = '' AND key = $2";
-        Ok(!self.lookup(sql, &[&primary, &key], |_| Ok(())).await?.is_empty())
+    async fn record(&self, primary: &str, key: &str) -> Result<Option<Vec<u8>>, ReadError> {
+        let sql =
+            "SELECT value FROM holdfast.kv WHERE primary_namespace = $1 AND secondary_namespace = '' AND key = $2";
+        Ok(self.lookup(sql, &[&primary, &key], |row| Ok(row.try_get(0)?)).await?.pop())
     }
 
     async fn payment_in(&self, payment_id: [u8; 32], direction: Direction) -> Result<Option<PaymentRow>, ReadError> {
@@ -75,6 +76,10 @@ impl Reader for PgReader {
 
     async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         PgReader::payment_key(self, key).await
+    }
+
+    async fn unhashed_key(&self, hashed: &str) -> Result<Option<String>, ReadError> {
+        PgReader::unhashed_key(self, hashed).await
     }
 
     async fn attempt(&self, key: &str) -> Result<Option<PaymentRow>, ReadError> {

@@ -14,7 +14,7 @@ use tokio_postgres::types::Json;
 use super::from_bigint;
 use super::pages::{Sequences, bigint};
 use super::read::{PgReader, array, named, period, unsigned};
-use super::rows::{direction_name, kind_name, status_name};
+use super::rows::{KEY_KINDS, direction_name, key_kind_name, kind_name, status_name};
 use super::scopes::{is_among, sequences_of};
 use super::sharing::for_each_key;
 use super::text::{given, text};
@@ -158,11 +158,23 @@ impl PgReader {
 
     pub async fn payment_key(&self, key: &str) -> Result<Option<KeyRow>, ReadError> {
         static SQL: LazyLock<String> = LazyLock::new(|| {
-            for_each_key("SELECT request, payment_id FROM holdfast.payment_keys k WHERE k.key = asked.key")
+            for_each_key(
+                "SELECT k.request, k.payment_id, COALESCE(k.kind, holdfast.infer_key_kind(k.key, k.request, k.payment_id))
+                FROM holdfast.payment_keys k WHERE k.key = asked.key",
+            )
         });
         self.must_hold_key(key).await?;
-        let decode = |row: &Row| Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)? });
+        let decode = |row: &Row| {
+            let kind = named(row.try_get(2)?, KEY_KINDS, key_kind_name)?;
+            Ok(KeyRow { request: array(row.try_get(0)?)?, payment_id: array(row.try_get(1)?)?, kind })
+        };
         Ok(self.shared_lookup(SQL.as_str(), key, decode).await?.pop())
+    }
+
+    /// The key of a scope's payment that would be `hashed` for a withdrawal.
+    pub async fn unhashed_key(&self, hashed: &str) -> Result<Option<String>, ReadError> {
+        let sql = "SELECT key FROM holdfast.payment_keys WHERE holdfast.hashed_for_withdrawal(key) = $1";
+        Ok(self.lookup(sql, &[&hashed], |row| Ok(row.try_get(0)?)).await?.pop())
     }
 
     /// The outbound payment that was ordered under this key, as that attempt left it.

@@ -486,6 +486,10 @@ fn query_error(error: tokio_postgres::Error) -> ReadError {
         Some(code) if [SqlState::UNDEFINED_TABLE, SqlState::INVALID_SCHEMA_NAME].contains(code) => {
             ReadError::Unavailable("the database is empty: no replica has led yet".into())
         }
+        // A replica answers calls while it migrates.
+        Some(code) if [SqlState::UNDEFINED_COLUMN, SqlState::UNDEFINED_FUNCTION].contains(code) => {
+            ReadError::Unavailable(format!("the schema is not up to date yet ({}): repeat the call", code.code()))
+        }
         _ => read_error(error.into()),
     }
 }

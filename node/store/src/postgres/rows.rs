@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, HashMap};
 
 use holdfast_model::{
-    Batch, Deposit, DepositStanding, Direction, Effect, KvKey, KvWrite, MonitorKey, MonitorWrite, PaymentChange,
-    PaymentKind, PaymentPart, PaymentStatus, Receipt, storable, to_bigint,
+    Batch, Deposit, DepositStanding, Direction, Effect, KeyKind, KvKey, KvWrite, MonitorKey, MonitorWrite,
+    PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, storable, to_bigint,
 };
 use holdfast_proto::node::Word;
 use serde_json::{Value, json};
@@ -113,12 +113,12 @@ fn effect(effect: &Effect) -> Value {
             "receipts": Vec::from_iter(receipts.iter().map(receipt)),
             "announced": Vec::from_iter(announced.iter().map(|hash| bytea(hash))),
         }),
-        Effect::PaymentKey { key, request, payment_id, is_attempt } => json!({
+        Effect::PaymentKey { key, request, payment_id, kind } => json!({
             "effect": "payment-key",
             "key": key,
             "request": bytea(request),
             "payment_id": bytea(payment_id),
-            "is_attempt": is_attempt,
+            "kind": key_kind_name(*kind),
         }),
         Effect::KeyReleased { key } => json!({ "effect": "key-released", "key": key }),
         Effect::CommitsLost => json!({ "effect": "commits-lost" }),
@@ -299,6 +299,30 @@ pub(crate) fn kind_name(kind: PaymentKind) -> &'static str {
         PaymentKind::Keysend => "keysend",
         PaymentKind::Offer => "offer",
         PaymentKind::Refund => "refund",
+    }
+}
+
+pub(crate) const KEY_KINDS: [KeyKind; 8] = [
+    KeyKind::Attempt,
+    KeyKind::Transaction,
+    KeyKind::FailedWithdrawal,
+    KeyKind::Channel,
+    KeyKind::Invoice,
+    KeyKind::Offer,
+    KeyKind::Address,
+    KeyKind::Owner,
+];
+
+pub(crate) fn key_kind_name(kind: KeyKind) -> &'static str {
+    match kind {
+        KeyKind::Attempt => "attempt",
+        KeyKind::Transaction => "transaction",
+        KeyKind::FailedWithdrawal => "failed-withdrawal",
+        KeyKind::Channel => "channel",
+        KeyKind::Invoice => "invoice",
+        KeyKind::Offer => "offer",
+        KeyKind::Address => "address",
+        KeyKind::Owner => "owner",
     }
 }
 

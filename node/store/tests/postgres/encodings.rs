@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use holdfast_model::{
-    Batch, Direction, Effect, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Store,
+    Batch, Direction, Effect, KeyKind, PaymentChange, PaymentFilter, PaymentRow, PaymentStatus, ReadError, Store,
 };
 use holdfast_store::postgres::{PgConfig, PgReader, ServerFacts, StoreError, migrate};
 
@@ -64,7 +64,8 @@ async fn assert_each_label_finds_its_payment(reader: &PgReader, encoding: &str) 
 }
 
 fn key(key: &str, id: u8) -> Batch {
-    let effect = Effect::PaymentKey { key: key.into(), request: [id; 32], payment_id: [id; 32], is_attempt: true };
+    let effect =
+        Effect::PaymentKey { key: key.into(), request: [id; 32], payment_id: [id; 32], kind: KeyKind::Attempt };
     Batch { effects: vec![effect], ..Batch::default() }
 }
 

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentKind, PaymentStatus, Store};
+use holdfast_model::{
+    Batch, CommitError, Direction, Effect, KeyKind, PaymentChange, PaymentKind, PaymentStatus, Store,
+};
 use holdfast_store::postgres::{EventRow, PgReader, PgStore};
 use tokio::time::timeout;
 
@@ -137,7 +139,7 @@ async fn p2_p3_a_repeated_batch_has_its_events_once_and_a_refused_one_has_none()
     let told = names(&read(&reader, 0).await);
     assert_eq!(told, ["leader elected", "payment created", "payment created", "payment created"]);
     // The good effects of a batch are lost with the bad one.
-    let key = |payment_id| Effect::PaymentKey { key: "k".into(), request: [1; 32], payment_id, is_attempt: true };
+    let key = |payment_id| Effect::PaymentKey { key: "k".into(), request: [1; 32], payment_id, kind: KeyKind::Attempt };
     store.commit(&batch([key([1; 32])])).await.unwrap();
     let refused = store.commit(&batch([paid(4, OUT, PaymentStatus::Pending), key([4; 32])])).await;
     assert!(matches!(refused, Err(CommitError::Refused(_))), "{refused:?}");

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_model::{
-    Batch, CommitError, Direction, Effect, KeyRow, PartHop, PaymentChange, PaymentFilter, PaymentKind, PaymentPart,
-    PaymentRow, PaymentStatus, ReadError, Store,
+    Batch, CommitError, Direction, Effect, KeyKind, KeyRow, PartHop, PaymentChange, PaymentFilter, PaymentKind,
+    PaymentPart, PaymentRow, PaymentStatus, ReadError, Store,
 };
+use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 use holdfast_store::postgres::PgReader;
 
 use crate::server::{Server, open, until};
@@ -19,7 +20,7 @@ fn batch(effects: Vec<Effect>) -> Batch {
 }
 
 fn key(name: &str, request: u8, payment: u8) -> Effect {
-    Effect::PaymentKey { key: name.into(), request: [request; 32], payment_id: [payment; 32], is_attempt: true }
+    Effect::PaymentKey { key: name.into(), request: [request; 32], payment_id: [payment; 32], kind: KeyKind::Attempt }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -32,7 +33,7 @@ async fn a_batch_that_uses_an_idempotency_key_twice_is_refused() {
     store.commit(&batch(vec![begun, key("a", 7, 1), key("b", 7, 1)])).await.unwrap();
     // Repeating the same request changes nothing.
     store.commit(&batch(vec![key("a", 7, 1)])).await.unwrap();
-    let row = KeyRow { request: [7; 32], payment_id: [1; 32] };
+    let row = KeyRow { request: [7; 32], payment_id: [1; 32], kind: KeyKind::Attempt };
     assert_eq!(reader.payment_key("a").await.unwrap(), Some(row));
     assert_eq!(reader.payment_key("b").await.unwrap(), Some(row));
 
@@ -143,9 +144,9 @@ async fn p5_a_key_finds_its_payment_although_an_invoice_with_that_hash_is_in_the
     let request = sha256::Hash::hash(&asked).to_byte_array();
     let effects = vec![
         Effect::Payment(payment(1, Direction::Inbound, PaymentStatus::Pending)),
-        Effect::PaymentKey { key: "wants".into(), request: [7; 32], payment_id: [1; 32], is_attempt: false },
+        Effect::PaymentKey { key: "wants".into(), request: [7; 32], payment_id: [1; 32], kind: KeyKind::Invoice },
         Effect::Payment(sent),
-        Effect::PaymentKey { key: "pays".into(), request, payment_id: [1; 32], is_attempt: true },
+        Effect::PaymentKey { key: "pays".into(), request, payment_id: [1; 32], kind: KeyKind::Attempt },
     ];
     store.commit(&batch(effects)).await.unwrap();
 
@@ -158,7 +159,64 @@ async fn p5_a_key_finds_its_payment_although_an_invoice_with_that_hash_is_in_the
         let events = crate::events::read(&reader, 0).await;
         let keys: Vec<_> = events.iter().filter_map(|event| event.subject["idempotency_key"].as_str()).collect();
         assert_eq!(keys, ["pays"], "{written_by}");
-        admin.batch_execute("UPDATE holdfast.payment_keys SET is_attempt = NULL").await.unwrap();
+        admin.batch_execute("UPDATE holdfast.payment_keys SET kind = NULL").await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_key_has_the_same_kind_whether_it_is_stored_or_inferred() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let (reader, admin) = (PgReader::new(server.config()), server.admin().await);
+    let padded = |length: usize| -> [u8; 32] { std::array::from_fn(|index| u8::from(index < length)) };
+    let kinds = [
+        (KeyKind::Attempt, [1; 32]),
+        (KeyKind::Invoice, [2; 32]),
+        (KeyKind::Offer, [3; 32]),
+        (KeyKind::Transaction, [4; 32]),
+        (KeyKind::FailedWithdrawal, [7; 32]),
+        (KeyKind::Address, padded(4)),
+        (KeyKind::Channel, padded(16)),
+    ];
+    let mut effects = vec![
+        Effect::Payment(payment(1, Direction::Outbound, PaymentStatus::Pending)),
+        Effect::Payment(payment(2, Direction::Inbound, PaymentStatus::Pending)),
+    ];
+    effects.extend(kinds.map(|(kind, payment_id)| Effect::PaymentKey {
+        key: format!("{kind:?}"),
+        request: [7; 32],
+        payment_id,
+        kind,
+    }));
+    store.commit(&batch(effects)).await.unwrap();
+    let offer = "INSERT INTO holdfast.offers (offer_id, offer, description) VALUES (decode(repeat('03', 32), 'hex'), 'lno1', '')";
+    admin.batch_execute(offer).await.unwrap();
+
+    for written_by in ["this version", "0.9"] {
+        for (kind, _) in kinds {
+            assert_eq!(reader.payment_key(&format!("{kind:?}")).await.unwrap().unwrap().kind, kind, "{written_by}");
+        }
+        admin.batch_execute("UPDATE holdfast.payment_keys SET kind = NULL").await.unwrap();
+    }
+    admin.batch_execute("ALTER TABLE holdfast.payment_keys DROP COLUMN kind CASCADE").await.unwrap();
+    assert!(matches!(reader.payment_key("Offer").await, Err(ReadError::Unavailable(_))), "it is still being migrated");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn p5_a_withdrawals_hashed_key_leads_to_the_payment_that_has_it_unhashed() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let reader = PgReader::new(server.config());
+    let scope: Scope = "shop".parse().unwrap();
+    let spellings = |length: usize| {
+        let chosen = format!("\u{fc}:\\{}", "k".repeat(length - 4));
+        [OwnedKind::Spend, OwnedKind::Transaction].map(|kind| scope.key(kind, &chosen))
+    };
+    store.commit(&batch((230..245).map(|length| key(&spellings(length)[0], 7, 1)).collect())).await.unwrap();
+    for length in 230..245 {
+        let [paying, sending] = spellings(length);
+        let expected = (234..=239).contains(&length).then_some(paying);
+        assert_eq!(reader.unhashed_key(&sending).await.unwrap(), expected, "{length}");
     }
 }
 

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_model::{
-    Batch, Direction, Effect, ExpiredInvoices, PaymentChange, PaymentFilter, PaymentKind, PaymentOrder, PaymentStatus,
-    Store,
+    Batch, Direction, Effect, ExpiredInvoices, KeyKind, PaymentChange, PaymentFilter, PaymentKind, PaymentOrder,
+    PaymentStatus, Store,
 };
 use holdfast_proto::{node::v1::OwnedKind, scope::Scope};
 use holdfast_store::postgres::{PgReader, migrate};
@@ -28,7 +28,12 @@ impl History {
     fn key(&mut self, number: u32, scope: &'static str, kind: &'static str, id: u8) -> Effect {
         let key = format!("scope:{scope}:{kind}:{number}");
         self.keys.insert(key.clone(), (scope, kind, id));
-        Effect::PaymentKey { key, request: [0; 32], payment_id: [id; 32], is_attempt: kind == "spend" }
+        Effect::PaymentKey {
+            key,
+            request: [0; 32],
+            payment_id: [id; 32],
+            kind: if kind == "spend" { KeyKind::Attempt } else { KeyKind::Owner },
+        }
     }
 
     /// Keys and payments come in any order, and share their few ids. Failures are retried.
@@ -128,7 +133,7 @@ async fn a_scope_lists_what_its_keys_and_offers_give_it_also_after_the_migration
 
     let schema_37 = "DROP TABLE holdfast.scoped_payments;
         DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
-        ALTER TABLE holdfast.payment_keys DROP COLUMN is_attempt CASCADE;
+        ALTER TABLE holdfast.payment_keys DROP COLUMN kind CASCADE;
         DELETE FROM holdfast.schema_addition WHERE version >= 38";
     server.admin().await.batch_execute(schema_37).await.unwrap();
     migrate(&server.config()).await.unwrap();

@@ -142,7 +142,7 @@ fn p6_a_lost_payment_returns_although_our_clock_was_ahead() {
     node.keep_mark(world.signer.mark());
     assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
     assert_eq!(world.status(), Some(Succeeded));
-    assert!(!world.ours.node.restore().may_lack_payments());
+    assert!(!world.ours.node.restore().view().may_lack_payments);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bitcoin::{Address, Network, Script};
 use holdfast_model::{
-    KeyRow,
+    KeyKind, KeyRow,
     PaymentStatus::{self, Failed, Pending, Succeeded},
 };
 use holdfast_onchain::withdrawals::record::{WaitingWithdrawal, Withdrawal};
@@ -15,6 +15,7 @@ use holdfast_proto::{
         v1::{self, fence_request::Subject, submit_request::Call},
     },
     rule::Rule,
+    scope::Scope,
     signer::v1::{Payment as Ordered, order::What},
 };
 use holdfast_requests::{calls::idempotency::fingerprint, spend::Permit};
@@ -123,7 +124,8 @@ fn a_withdrawal_is_reported_as_failed_only_if_no_other_leader_has_sent_it_or_wou
 
     // A leader of version 0.3 has sent this one.
     world.keep_withdrawal("sent");
-    world.store.invoices.keys.lock().unwrap().insert("sent".into(), KeyRow { request, payment_id: [1; 32] });
+    let row = KeyRow { request, payment_id: [1; 32], kind: KeyKind::Transaction };
+    world.store.invoices.keys.lock().unwrap().insert("sent".into(), row);
     let cancel = v1::CancelWithdrawalRequest { idempotency_key: "sent".into() };
     let (onchain, first) = (node.onchain.clone(), cancel.clone());
     world.call(async move { onchain.cancel_withdrawal(first).await }).unwrap_err();
@@ -252,7 +254,8 @@ fn the_key_of_a_refused_payment_takes_no_withdrawal_past_its_budget() {
         std::thread::yield_now();
     }
     // Any commit stores the key while the signers decide.
-    rows.keys.lock().unwrap().insert("shared".into(), KeyRow { request: [0; 32], payment_id: hash().0 });
+    let row = KeyRow { request: [0; 32], payment_id: hash().0, kind: KeyKind::Attempt };
+    rows.keys.lock().unwrap().insert("shared".into(), row);
 
     let request = v1::SubmitRequest {
         call: Some(Call::SendCoins(v1::SendCoinsRequest {
@@ -301,6 +304,42 @@ fn p5_the_key_of_a_scope_pays_on_only_one_rail() {
     assert_eq!(withdraw("scope:shop:transaction:second"), Some(Rule::KeyInUse));
     // Another scope gets as far as the signers, which want an order.
     assert_eq!(withdraw("scope:desk:transaction:second"), None);
+}
+
+#[test]
+fn p5_a_key_allows_no_refund_and_begins_nothing_while_another_spelling_of_it_may_pay() {
+    let mut world = World::with_payee();
+    world.order_payment();
+    let too_much = v1::SendKeysendRequest { amount_msat: 5_000_000_000, ..world.request("scope:shop:spend:both") };
+    assert!(matches!(world.keysend(too_much.clone()), (Ok(_), Some(Failed))));
+
+    // Version 0.9 has paid under each of these.
+    let scope: Scope = "shop".parse().unwrap();
+    let [long_payment, long_withdrawal] =
+        [v1::OwnedKind::Spend, v1::OwnedKind::Transaction].map(|kind| scope.key(kind, &"k".repeat(236)));
+    for key in ["scope:shop:transaction:both", "trimmed", "ren\u{fffd}", long_payment.as_str()] {
+        let row = KeyRow { request: [1; 32], payment_id: [2; 32], kind: KeyKind::Transaction };
+        world.store.invoices.keys.lock().unwrap().insert(key.into(), row);
+    }
+    for request in [too_much, world.request("trimmed "), world.request("ren\u{e9}")] {
+        assert_eq!(world.keysend(request).0.err().and_then(rule_of_doubt), Some(Rule::KeyInUse));
+    }
+    let request = v1::SendCoinsRequest { idempotency_key: long_withdrawal, ..super::withdrawals::request() };
+    let onchain = world.ours.node.onchain.clone();
+    let answer = world.witness(async move { onchain.send(Permit::for_test(), request).await });
+    assert_eq!(answer.err().and_then(rule_of_doubt), Some(Rule::KeyInUse));
+
+    for (key, doubt) in
+        [("trimmed ", Some(Rule::KeyInUse)), ("scope:shop:spend:both", Some(Rule::KeyInUse)), ("unused ", None)]
+    {
+        let (node, subject) = (world.ours.node.clone(), Some(Subject::IdempotencyKey(key.into())));
+        let answer = world.witness(async move { node.fence(v1::FenceRequest { subject }).await });
+        assert_eq!(
+            answer.map(|it| it.payment).map_err(rule_of_doubt),
+            doubt.map_or(Ok(None), |rule| Err(Some(rule))),
+            "{key}"
+        );
+    }
 }
 
 #[test]

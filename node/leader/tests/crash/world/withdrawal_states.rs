@@ -1,7 +1,7 @@
 //! A repeated withdrawal gets a definite answer, whatever is stored under its key.
 
 use bitcoin::{Txid, hashes::Hash};
-use holdfast_model::KeyRow;
+use holdfast_model::{KeyKind, KeyRow};
 use holdfast_onchain::withdrawals::record::{Status, Withdrawal, failure_mark};
 use holdfast_proto::{error::Error, node::v1, rule::Rule};
 use holdfast_requests::{
@@ -91,9 +91,9 @@ impl World {
     fn store_row(&self, key: &str, kind: &str, txid: Txid) {
         let mark = failure_mark(&hex::encode(own()));
         let row = match kind {
-            "paid" => KeyRow { request: own(), payment_id: txid.to_byte_array() },
-            "closed" => KeyRow { request: mark, payment_id: mark },
-            "other" => KeyRow { request: OTHER, payment_id: txid.to_byte_array() },
+            "paid" => KeyRow { request: own(), payment_id: txid.to_byte_array(), kind: KeyKind::Transaction },
+            "closed" => KeyRow { request: mark, payment_id: mark, kind: KeyKind::FailedWithdrawal },
+            "other" => KeyRow { request: OTHER, payment_id: txid.to_byte_array(), kind: KeyKind::Transaction },
             _ => return,
         };
         self.store.invoices.keys.lock().unwrap().insert(key.into(), row);

@@ -82,7 +82,7 @@ fn p6_an_unmarked_image_is_held_by_a_withdrawal_that_it_does_not_know() {
         assert!(world.repeat_is_in_doubt());
         let [next_address, _] = world.ours.chain.wallet.next_indexes();
         assert!(world.witness(async move { node.accept_database_loss().await }).unwrap().was_behind);
-        assert!(world.repeat_is_in_doubt() && world.ours.node.restore().may_lack_orders());
+        assert!(world.repeat_is_in_doubt() && world.ours.node.restore().view().may_lack_orders);
         assert_eq!(world.ours.chain.wallet.next_indexes()[0], next_address + 1000, "customers may have these");
     }
 }

@@ -2,8 +2,9 @@
 
 use bitcoin::{BlockHash, OutPoint, Txid, hashes::Hash};
 use holdfast_model::{
-    Account, Deposit, DepositStanding, Direction, Effect, EntryDetails, EntryKind, KvKey, KvWrite, LedgerEntry,
-    PartHop, PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, SettledTransaction, TransactionPlace,
+    Account, Deposit, DepositStanding, Direction, Effect, EntryDetails, EntryKind, KeyKind, KvKey, KvWrite,
+    LedgerEntry, PartHop, PaymentChange, PaymentKind, PaymentPart, PaymentStatus, Receipt, SettledTransaction,
+    TransactionPlace,
 };
 use serde_json::json;
 
@@ -33,7 +34,7 @@ impl Values {
                 key: self.key(),
                 request: self.fresh_id(),
                 payment_id: self.id(),
-                is_attempt: self.0.bool(),
+                kind: if self.0.bool() { KeyKind::Attempt } else { KeyKind::Transaction },
             },
             Effect::PaymentKey { key, .. } => {
                 Effect::KeyReleased { key: if self.0.u8(..4) == 0 { key.clone() } else { self.key() } }

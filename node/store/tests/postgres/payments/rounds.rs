@@ -14,7 +14,7 @@ async fn rounds_write_the_same_as_one_effect_after_the_other() {
     let admin = server.admin().await;
     database_of_schema(&admin, "former", 38).await;
     // These batches leave it null, as those of an earlier version do.
-    admin.batch_execute("ALTER TABLE former.payment_keys ADD COLUMN is_attempt boolean").await.unwrap();
+    admin.batch_execute("ALTER TABLE former.payment_keys ADD COLUMN kind text").await.unwrap();
     migrate(&server.config()).await.unwrap();
     admin.batch_execute(include_str!("rounds.sql")).await.unwrap();
     admin.batch_execute("SET jit = off; SELECT setseed(0.1)").await.unwrap();
