@@ -49,6 +49,8 @@ async fn a_failed_rehearsal_stops_a_handover_unless_it_is_forced(scene: &Scene, 
     assert!(refusal.contains("standby-rehearsal") && refusal.contains("--force"), "{refusal}");
     assert_eq!(scene.leader().await.unwrap().0.name(), leader.name());
 
+    // No replica can lead after this.
+    scene.skip_last_ledger_check();
     scene.ok(&["leader", "handover", "--force"]);
     let exit = standby.process().wait_exit(PROMPT).unwrap();
     assert_eq!(exit.code(), Some(65), "the rehearsal was wrong: {}", standby.process().log_tail(10));
