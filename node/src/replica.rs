@@ -346,6 +346,8 @@ impl Replica {
             tasks.spawn(self.clone().grant_only_reading_once_held(node.clone()));
         }
         tasks.spawn(keep_marks(node.clone(), heartbeat));
+        // This takeover has disproved it, and the next leader must not take it for a standby's.
+        self.health.lock().unwrap_or_else(PoisonError::into_inner).failed_rehearsal = None;
         *self.role.write().unwrap_or_else(PoisonError::into_inner) =
             Role::Leading { term, node: node.clone(), commits: prepared.times };
         let (handover, mut handovers) = mpsc::channel(1);

@@ -67,7 +67,8 @@ impl Replica {
                     if block_in_place(|| catch_unwind(AssertUnwindSafe(|| taken.follow(&mut changes)))).is_err() {
                         is_warm.set(0);
                         self.note_copy(Some("reading the node has ended in a panic".into()));
-                        return tracing::error!("cannot keep a copy of the node: a takeover will read all of it");
+                        tracing::error!("cannot keep a copy of the node: a takeover will read all of it");
+                        break;
                     }
                     *copy = taken;
                     outage.over();
@@ -93,6 +94,9 @@ impl Replica {
             tokio::time::sleep(PACE).await;
             let _ = timeout(rest - PACE, rechecks.changed()).await;
         }
+        // A takeover may panic as well, and only a failed rehearsal keeps the leader from handing over.
+        drop((follower, rehearsals));
+        self.keep_rehearsing_takeovers(true).await;
     }
 
     fn note_copy(&self, problem: Option<String>) {
