@@ -355,7 +355,10 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn rescan_wallet(&self, request: v1::RescanWalletRequest) -> Result<v1::RescanWalletResponse, Error> {
-        self.0.onchain.rescan(request).await
+        let from_height = request.from_height;
+        let answer = self.0.onchain.rescan(request).await?;
+        self.2.note_rescan(from_height, answer.next_height);
+        Ok(answer)
     }
 }
 

@@ -9,6 +9,7 @@ mod tip;
 use std::{
     collections::BTreeSet,
     io,
+    ops::RangeInclusive,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -16,6 +17,7 @@ use std::{
 use bitcoin::{BlockHash, Txid, consensus};
 use holdfast_chain::Bitcoind;
 use holdfast_leader::LightningNode;
+use holdfast_model::TransactionPlace;
 use holdfast_onchain::mined::Located;
 use holdfast_proto::{
     error::Error,
@@ -51,6 +53,8 @@ pub(super) struct State {
     building: Mutex<()>,
     /// `None` until the leader has looked at all of the wallet's transactions.
     pruned: watch::Sender<Option<BTreeSet<u32>>>,
+    /// The blocks that rescans have read since [`fill`] last looked.
+    rescanned: watch::Sender<Vec<RangeInclusive<TransactionPlace>>>,
 }
 
 impl State {

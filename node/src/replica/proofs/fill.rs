@@ -5,6 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::RangeInclusive,
     time::Duration,
 };
 
@@ -31,6 +32,12 @@ struct Progress {
 }
 
 impl Proofs {
+    /// Makes the next round look at these heights again. What a rescan has found there may be settled by then.
+    pub fn note_rescan(&self, from_height: i32, to_height: i32) {
+        let places = TransactionPlace::between(from_height.unsigned_abs(), Some(to_height.unsigned_abs()));
+        self.state.rescanned.send_modify(|all| all.push(places));
+    }
+
     /// Runs until dropped.
     pub(super) async fn keep_filled(&self, node: &LightningNode) {
         let outage = Outage::default();
@@ -53,7 +60,8 @@ impl Proofs {
             *progress = Progress::default();
         }
         let wallet = &node.onchain.wallet;
-        let seen = progress.seen;
+        let rescanned = self.state.rescanned.borrow().clone();
+        let seen = progress.seen.filter(|_| rescanned.is_empty());
         if seen == Some(block_in_place(|| wallet.history_version())) {
             return Ok(());
         }
@@ -65,17 +73,24 @@ impl Proofs {
             let mined = Vec::from_iter(mined);
             self.fill_page(&mined, &mut progress.pruned).await?;
         }
-        if seen.is_none() {
-            self.fill_settled(&mut progress.pruned).await?;
+        // The table has a transaction only once its move is committed.
+        drop(node.onchain.settled.hold().await?);
+        let everything = progress.seen.is_none().then(|| TransactionPlace::between(0, None));
+        for places in everything.into_iter().chain(rescanned.clone()) {
+            self.fill_settled(places, &mut progress.pruned).await?;
         }
+        self.state.rescanned.send_modify(|all| drop(all.drain(..rescanned.len())));
         progress.seen = Some(history.version);
         self.state.pruned.send_replace(Some(progress.pruned.clone()));
         Ok(())
     }
 
-    async fn fill_settled(&self, pruned: &mut BTreeSet<u32>) -> Result<(), Error> {
-        let mut range =
-            TransactionRange { places: TransactionPlace::between(0, None), oldest_first: false, limit: AT_ONCE };
+    async fn fill_settled(
+        &self,
+        places: RangeInclusive<TransactionPlace>,
+        pruned: &mut BTreeSet<u32>,
+    ) -> Result<(), Error> {
+        let mut range = TransactionRange { places, oldest_first: false, limit: AT_ONCE };
         loop {
             let places = self.reader.settled_places(&range).await?;
             let mined = places

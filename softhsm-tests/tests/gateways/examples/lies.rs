@@ -33,7 +33,7 @@ async fn the_python_back_end_credits_no_invented_deposit() -> Result<()> {
     gateway.stop()?;
     let deep = deposit(scene, &address, 30_000, 6).await?;
     let young = deposit(scene, &address, 70_000, 1).await?;
-    the_next_leader_stores_a_lost_proof(scene, deep.block_height).await?;
+    a_takeover_and_a_rescan_store_a_lost_proof(scene, deep.block_height).await?;
 
     let proofs = proofs(scene, [&deep, &young]).await?;
     let v1::SignedTip { block_height, block_hash, .. } = proofs.tip.clone().context("no tip")?;
@@ -111,7 +111,7 @@ async fn deposit(scene: &Scene, address: &str, sat: u64, blocks: u32) -> Result<
 }
 
 /// A restore, an upgrade and a rollback all leave the table without some proofs. No gateway asks for this one.
-async fn the_next_leader_stores_a_lost_proof(scene: &Scene, height: i32) -> Result<()> {
+async fn a_takeover_and_a_rescan_store_a_lost_proof(scene: &Scene, height: i32) -> Result<()> {
     scene.stop_replicas()?;
     let postgres = scene.postgres().client().await?;
     postgres.batch_execute("DELETE FROM holdfast.block_proofs").await?;
@@ -120,7 +120,12 @@ async fn the_next_leader_stores_a_lost_proof(scene: &Scene, height: i32) -> Resu
         let rows = postgres.query("SELECT FROM holdfast.block_proofs WHERE height = $1", &[&i64::from(height)]).await?;
         Ok(Probe::when(rows.len() == 1, (), || "it is missing".into()))
     };
-    scene.wait_for("the leader to store the proof", PROMPT, is_stored).await
+    scene.wait_for("the leader to store the proof", PROMPT, is_stored).await?;
+
+    postgres.batch_execute("DELETE FROM holdfast.block_proofs").await?;
+    scene.leader().await?;
+    scene.ok(&["wallet", "rescan", &height.to_string()]);
+    scene.wait_for("the proof of a rescanned block", PROMPT, is_stored).await
 }
 
 /// Returns the real leader's proofs, with a tip at the block of the last deposit.
