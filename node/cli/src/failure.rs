@@ -68,6 +68,11 @@ impl Failure {
         self.facts.get("rule")?.as_str().map(Rule::from)
     }
 
+    /// Whether a command that pays in steps has completed some of them.
+    pub fn is_partial(&self) -> bool {
+        self.facts.get("progress").and_then(|progress| progress["step_count"].as_u64()).is_some_and(|count| count > 0)
+    }
+
     /// For a connection that failed because of a certificate, theirs or ours. `None` if it failed for another reason.
     pub fn of_certificates(error: &ConnectError) -> Option<Self> {
         match &error.why {

@@ -167,6 +167,8 @@ impl KeyFiles {
         let is_final = match outcome {
             Ok(exit) => matches!(exit, Exit::Ok | Exit::PaymentFailed),
             Err(failure) if matches!(failure.exit, Exit::TryAgain | Exit::Software) => false,
+            // Under a new key, the command would repeat the steps that are done.
+            Err(failure) if failure.is_partial() => false,
             // Only a leader that has looked at the key can tell about an earlier run.
             Err(failure) if own.is_resumed => failure.is_verdict,
             // An answer that contradicts the pins has this exit code too, and no rule.
@@ -306,6 +308,8 @@ mod tests {
         let failure = |exit| Failure::new(exit, "");
         let of_node = |error| Failure::of_call(&holdfast_proto::node::status(error), "replica:1");
         let refused = |rule: &str| of_node(holdfast_proto::error::Error::refused(rule, ""));
+        let after =
+            |steps: u32| failure(Exit::PaymentFailed).fact("progress", serde_json::json!({ "step_count": steps }));
         // Whether the file stays after a first run, and after one that resumes it.
         for (outcome, stays) in [
             (Ok(Exit::Ok), [false, false]),
@@ -317,6 +321,8 @@ mod tests {
             (Err(failure(Exit::Unavailable)), [false, true]),
             (Err(refused("identity")), [false, true]),
             (Err(refused("order")), [false, false]),
+            (Err(after(0)), [false, true]),
+            (Err(after(1)), [true, true]),
         ] {
             let state = tempfile::tempdir().unwrap();
             let [first, second] = [(); 2].map(|()| script(state.path()));

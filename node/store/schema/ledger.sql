@@ -76,7 +76,7 @@ BEGIN
     -- The keys of failed attempts have a copy of their row. A leader of 0.9 does not say which keys are those of attempts.
     SELECT k.key INTO idempotency_key FROM holdfast.payment_keys k
     WHERE k.payment_id = p_id AND CASE p_direction
-        WHEN 'outbound' THEN k.failed_attempt IS NULL AND k.is_attempt IS NOT FALSE ELSE NOT k.is_attempt END
+        WHEN 'outbound' THEN k.failed_attempt IS NULL AND coalesce(k.kind, 'attempt') = 'attempt' ELSE k.kind = 'invoice' END
     ORDER BY k.at DESC, k.key DESC LIMIT 1;
 END
 $$;

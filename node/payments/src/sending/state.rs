@@ -35,7 +35,7 @@ use holdfast_proto::{
     error::Error,
     node::{Word, v1::FailureReason},
     quorum::is_pending,
-    shares::NO_ROOM,
+    rule::Rule,
 };
 use holdfast_requests::restore::is_guard_behind;
 use holdfast_routing::Time;
@@ -117,7 +117,7 @@ pub(super) fn next(state: State, facts: &Facts) -> Next {
 
 /// Waits for approvers, for a guard that lacks records, or for other payments to leave room at the signers.
 fn without_approval(error: &Error, facts: &Facts) -> Next {
-    let lacks_room = matches!(error, Error::Refused { rule, .. } if rule == NO_ROOM);
+    let lacks_room = matches!(error, Error::Refused { rule: Rule::NoRoom, .. });
     if is_pending(error) {
         facts.expired.map_or(Next::Wait(Wait::Approvers), |field| unsendable(NotSent::Expired(field)))
     } else if is_guard_behind(error) {

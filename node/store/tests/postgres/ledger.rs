@@ -1,7 +1,7 @@
 //! The entries that the database books by itself, and the leader's.
 
 use holdfast_model::{
-    Account, Batch, Direction, Effect, EntryDetails, EntryKind, KvKey, KvWrite, LedgerEntry, PartHop, PaymentChange,
+    Account, Batch, Direction, Effect, EntryDetails, EntryKind, KeyKind, KvKey, KvWrite, LedgerEntry, PartHop, PaymentChange,
     PaymentPart, PaymentStatus, Store,
 };
 use holdfast_store::postgres::PgReader;
@@ -108,19 +108,19 @@ async fn entries_have_the_successful_key_and_only_a_route_to_ourselves_is_a_reba
             let (invoice, label) = (Some(invoice.into()), Some(format!("{direction:?}")));
             Effect::Payment(PaymentChange { amount_msat: Some(300), invoice, label, ..payment(id, direction, status) })
         };
-        let key = |name: &str, is_attempt| Effect::PaymentKey {
+        let key = |name: &str, kind| Effect::PaymentKey {
             key: format!("{name}-{id}"),
             request: [0; 32],
             payment_id: [id; 32],
-            is_attempt,
+            kind,
         };
         let attempt = |status| row(Direction::Outbound, status, paid_invoice);
         let hops = vec![PartHop { node_id: payee, channel: "1x2x3".into(), fee_msat: 0, failure_code: None }];
         let sent = PaymentPart { hops, fee_msat: 7, ..part([id; 32], [id; 32], Direction::Outbound, "aa", 300) };
         for effects in [
-            vec![row(Direction::Inbound, PaymentStatus::Pending, "lnbc1ours"), key("invoice", false)],
-            vec![attempt(PaymentStatus::Pending), key("unlucky", true), attempt(PaymentStatus::Failed)],
-            vec![attempt(PaymentStatus::Pending), key("retry", true)],
+            vec![row(Direction::Inbound, PaymentStatus::Pending, "lnbc1ours"), key("invoice", KeyKind::Invoice)],
+            vec![attempt(PaymentStatus::Pending), key("unlucky", KeyKind::Attempt), attempt(PaymentStatus::Failed)],
+            vec![attempt(PaymentStatus::Pending), key("retry", KeyKind::Attempt)],
             vec![Effect::PaymentPart(part([id + 10; 32], [id; 32], Direction::Inbound, "bb", 300))],
             vec![attempt(PaymentStatus::Succeeded), Effect::PaymentPart(sent)],
         ] {

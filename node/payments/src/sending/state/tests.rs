@@ -1,7 +1,6 @@
 use bitcoin::secp256k1::PublicKey;
 use fastrand::Rng;
-use holdfast_proto::quorum::PENDING;
-use holdfast_requests::restore::GUARD_BEHIND;
+use holdfast_proto::rule::Rule;
 use lightning::{
     ln::channelmanager::RecipientOnionFields,
     routing::router::RouteHop,
@@ -68,7 +67,7 @@ fn live(seed: u64) -> Vec<State> {
                 was_given_up |= note_ldk_failure(&mut entry.record, ID, why).is_some();
             }
         }
-        let refusal = rng.choice([PENDING, GUARD_BEHIND, NO_ROOM, "denied"]).unwrap();
+        let refusal = rng.choice([Rule::ApprovalPending, Rule::GuardBehind, Rule::NoRoom, Rule::Denied]).unwrap();
         let facts = Facts {
             approval: if is_troubled && rng.u8(..4) == 0 { Err(Error::refused(refusal, "")) } else { Ok(()) },
             expired: (rng.u8(..10) == 0).then_some("invoice"),
@@ -76,7 +75,7 @@ fn live(seed: u64) -> Vec<State> {
             timeout,
             lacked_route: entry.lacks_route(),
             may_act: !is_behind,
-            signing: if rng.u8(..10) == 0 { Err(Error::refused("paused", "")) } else { Ok(()) },
+            signing: if rng.u8(..10) == 0 { Err(Error::refused(Rule::Paused, "")) } else { Ok(()) },
             peers: rng.choice([Peers::Connecting, Peers::SomeMayCome, Peers::Settled]).unwrap(),
         };
         let is_doubtful = is_behind || entry.record.may_be_paid;
