@@ -99,6 +99,7 @@ impl Payments {
             kv: kv.clone(),
             monitors: closed.monitors.clone(),
             restore: restore.clone(),
+            quarantine: quarantine.clone(),
             outcomes: outcomes.clone(),
             arrivals: arrivals.clone(),
             holds: holds.clone(),

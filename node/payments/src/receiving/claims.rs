@@ -31,6 +31,7 @@ use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatu
 use holdfast_proto::node::{Word, v1::FailureReason};
 use holdfast_requests::{
     calls::outcomes::{Outcomes, inbound_id},
+    quarantine::{Quarantine, Suspect, trail::blame},
     restore::Restore,
 };
 use lightning::{events::ClaimedHTLC, ln::types::ChannelId};
@@ -39,6 +40,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{arrivals::Arrivals, holds::Holds, timeouts::Timeouts};
 
+/// The store reads its names too, to list the invoices that have not expired.
 const NAMESPACE: &str = "inbound-claims";
 /// A connected peer removes a claimed HTLC within one round trip. Lookups wait this long after the claim.
 const USUAL_DELAY: Duration = Duration::from_secs(3);
@@ -56,6 +58,7 @@ pub(crate) struct ClaimParts {
     pub kv: Arc<BufferedKv>,
     pub monitors: Arc<ChainMonitor>,
     pub restore: Arc<Restore>,
+    pub quarantine: Arc<Quarantine>,
     pub outcomes: Arc<Outcomes>,
     pub arrivals: Arc<Arrivals>,
     pub holds: Arc<Holds>,
@@ -149,13 +152,18 @@ impl Claims {
         let mut timeouts = HashMap::new();
         lock(&self.records).retain(|hash, claim| {
             let Some(claim) = claim else { return true };
+            // If its end crashes each leader, the quarantine must be able to name it and to hold it back (P9).
+            let suspect = Suspect::Payment(*hash);
+            if self.parts.quarantine.holds(&suspect) {
+                return true;
+            }
             let mut has_changed = false;
             for share in claim.shares.iter_mut().filter(|share| share.returned.is_none()) {
                 share.returned = self.returned_parts(hash, share, &mut timeouts);
                 has_changed |= share.returned.is_some();
             }
             if has_changed {
-                self.conclude(locked, *hash, claim);
+                blame(suspect, || self.conclude(locked, *hash, claim));
             }
             claim.outcome() != Outcome::Collected
         });

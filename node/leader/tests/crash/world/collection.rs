@@ -4,7 +4,7 @@ use holdfast_model::PaymentStatus::{self, Failed, Held, Pending, Succeeded};
 use holdfast_proto::{error::Error, node::v1};
 use lightning::ln::types::ChannelId;
 
-use super::{CloseOrder, ENDS, OURS, World, lost_invoices::quiet_world};
+use super::{CloseOrder, ENDS, OURS, World, lost_invoices::quiet_world, poisoned::set_aside};
 
 const AMOUNT_MSAT: u64 = 40_000_000;
 /// Enough for the HTLC to expire, and for the payer's timeout to get six confirmations.
@@ -39,6 +39,26 @@ fn the_payers_revocation_alone_does_not_collect_a_payment() {
     world.quiesce();
     assert_eq!(world.deposit_status(), Pending);
     world.payer_returns();
+    assert_eq!(world.deposit_status(), Succeeded);
+}
+
+#[test]
+fn p9_a_collected_payment_that_is_set_aside_succeeds_only_after_its_release() {
+    let mut world = claimed(1);
+    world.payer_leaves();
+    for _ in 0..3 {
+        world.crash();
+        world.quiesce();
+    }
+    let hash = world.payments[0].hash;
+    set_aside(&mut world, hash.0);
+    world.payer_returns();
+    assert_eq!((world.inbound_htlcs(), world.deposit_status()), (0, Pending));
+
+    let quarantine = world.ours.node.quarantine.clone();
+    quarantine.release(&format!("payment:{hash}")).unwrap();
+    world.ours.queue.with_state(|locked| drop(quarantine.unpark(locked)));
+    world.quiesce();
     assert_eq!(world.deposit_status(), Succeeded);
 }
 

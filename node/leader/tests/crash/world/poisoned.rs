@@ -104,6 +104,18 @@ fn p9_a_sender_cannot_know_the_wrong_secret_for_a_distrusted_onion() {
     });
 }
 
+/// Starts a leader that blames the payment for the end of the last three. There must have been as many.
+pub(super) fn set_aside(world: &mut World, hash: [u8; 32]) {
+    let record = |ago| {
+        let crash = || Crash::now(world.ours.keys.term - ago, "a panic".into());
+        let (key, value) = blame(Suspect::Payment(hash), crash).record();
+        KvWrite::Put { key, value }
+    };
+    let kv = (0..3).map(record).collect();
+    world.store.apply(&Batch { kv, ..Batch::default() });
+    world.crash();
+}
+
 /// The next leader parks `PaymentClaimed`.
 #[test]
 fn p9_an_invoice_whose_claim_is_set_aside_cannot_be_cancelled() {
@@ -136,14 +148,7 @@ fn p9_an_invoice_whose_claim_is_set_aside_cannot_be_cancelled() {
     }
     assert_eq!((is_claimed(&world), row(&world).status), (true, PaymentStatus::Pending));
 
-    let record = |ago| {
-        let crash = || Crash::now(world.ours.keys.term - ago, "a panic".into());
-        let (key, value) = blame(Suspect::Payment(hash), crash).record();
-        KvWrite::Put { key, value }
-    };
-    let kv = (0..3).map(record).collect();
-    world.store.apply(&Batch { kv, ..Batch::default() });
-    world.crash();
+    set_aside(&mut world, hash);
     world.quiesce();
     assert!(world.payments.last().unwrap().sent.is_some(), "the payer has paid");
 
