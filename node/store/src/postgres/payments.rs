@@ -202,10 +202,18 @@ fn source(filter: &PaymentFilter) -> String {
     let own = filter.scope.as_ref().map(|scope| sequences_of(scope, filter.direction, filter.kind));
     if let Some(ExpiredInvoices { through_s, earlier }) = &filter.payable {
         let later = |at_s| format!("holdfast.expires_s(invoice) > {at_s}");
-        let mut all = vec!["direction = 'inbound' AND status = 'pending'".to_owned(), later(through_s)];
-        all.extend(earlier.iter().map(|[newest, at_s]| format!("(sequence > {newest} OR {})", later(at_s))));
-        all.extend(own.as_deref().map(is_among));
-        return format!("(SELECT * FROM holdfast.payments WHERE {} OFFSET 0) AS payments", all.join(" AND "));
+        let mut in_time = vec![later(through_s)];
+        in_time.extend(earlier.iter().map(|[newest, at_s]| format!("(sequence > {newest} OR {})", later(at_s))));
+        let mut open = vec!["direction = 'inbound' AND status = 'pending'".to_owned()];
+        open.extend(own.as_deref().map(is_among));
+        let (in_time, open) = (in_time.join(" AND "), open.join(" AND "));
+        // An invoice whose payment is claimed never expires. The leader's records of its claims lead to the few such rows.
+        return format!(
+            "((SELECT * FROM holdfast.payments WHERE {open} AND {in_time} OFFSET 0) UNION ALL
+            (SELECT payments.* FROM holdfast.kv claim, LATERAL (SELECT * FROM holdfast.payments
+                WHERE payment_id = decode(claim.key, 'hex') AND direction = 'inbound' OFFSET 0) AS payments
+            WHERE claim.primary_namespace = 'inbound-claims' AND {open} AND NOT ({in_time}) OFFSET 0)) AS payments"
+        );
     }
     let Some(own) = own else { return "holdfast.payments".to_owned() };
     // With these, another index may find fewer rows than the scope has, so the planner chooses.

@@ -73,6 +73,10 @@ async fn payable_invoices_are_found_without_reading_the_expired_ones() {
     assert_eq!(list(Some(2000), 1499, vec![]).await, [1000]);
     assert_eq!(list(None, 1100, vec![[2000, 1500]]).await, [3000]);
     assert_eq!(list(None, 1500, vec![]).await, [0; 0]);
+    let claims = "INSERT INTO holdfast.kv (primary_namespace, secondary_namespace, key, value)
+        SELECT 'inbound-claims', '', encode(sha256(int4send(n)), 'hex'), '' FROM generate_series(2999, 3000) AS n";
+    admin.batch_execute(claims).await.unwrap();
+    assert_eq!(list(None, 1100, vec![]).await, [3000, 2999], "a claimed invoice never expires, and is listed once");
     // The server updates its statistics when the session ends.
     drop(reader);
     until(&admin, "SELECT idx_scan >= 4 FROM pg_stat_user_indexes WHERE indexrelname = 'payments_payable'").await;
