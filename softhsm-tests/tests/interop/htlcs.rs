@@ -1,12 +1,14 @@
 //! A channel carries the most HTLCs that BOLT 2 allows, in each direction.
 
 use anyhow::{Result, ensure};
+use futures::future::try_join_all;
+use holdfast_local::Client;
 use holdfast_proto::node::{signed, v1};
 use holdfast_softhsm_tests::Scene;
 
 use crate::{
     peer::Kind,
-    stage::{Side, Stage, builder, hash},
+    stage::{SOON, Side, Stage, builder, hash},
 };
 
 const MOST: usize = 483;
@@ -85,20 +87,19 @@ async fn incoming(stage: &Stage) -> Result<()> {
     }
     stage.take_over().await?;
     stage.carries(MOST).await?;
-    let (api, mut calls) = (stage.api().await?, tokio::task::JoinSet::new());
-    for (hash, _) in &held {
-        if calls.len() == 32 {
-            calls.join_next().await.transpose()?.transpose()?;
-        }
-        let (mut api, payment_hash) = (api.clone(), hash.clone());
-        calls.spawn(async move {
-            api.settle_invoice(v1::SettleInvoiceRequest { payment_hash, ..Default::default() }).await
-        });
+    for batch in held.chunks(32) {
+        try_join_all(batch.iter().map(|(hash, _)| settle(stage, hash))).await?;
     }
-    calls.join_all().await.into_iter().try_for_each(|answer| answer.map(drop))?;
     for (_, paying) in held {
         paying.succeeds().await?;
     }
     ensure!(stage.share_msat().await? == before + signed(AMOUNT_MSAT * MOST as u64), "we have not gained the sum");
     Ok(())
+}
+
+/// A round trip with hundreds of signatures can take longer than the call waits.
+async fn settle(stage: &Stage, payment_hash: &str) -> Result<v1::Payment> {
+    let request = v1::SettleInvoiceRequest { payment_hash: payment_hash.into(), ..Default::default() };
+    let ask = async |mut client: Client| client.settle_invoice(request.clone()).await;
+    stage.operator().ask("a held payment to be collected", SOON, ask).await
 }

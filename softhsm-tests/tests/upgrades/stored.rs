@@ -145,9 +145,10 @@ async fn payments_in_flight_end_and_new_ones_flow(scene: &Scene, commit: &str) {
     if commit == "88b5f24" {
         confirm_the_channel(scene, before.capacity_sat).await;
     }
+    // Settling waits only briefly for the peer, so the channel must work by then.
+    scene.whole_payment(&PaymentHash::from(OUTBOUND).to_string()).await.unwrap();
     assert_eq!(ok(scene, &format!("invoice settle --preimage {INBOUND}"))["status"], "succeeded");
     assert!(matches!(alice.outcome(INBOUND.into(), PROMPT).await.unwrap(), Outcome::Succeeded { .. }));
-    scene.whole_payment(&PaymentHash::from(OUTBOUND).to_string()).await.unwrap();
 
     ok(scene, &format!("pay {}", alice.invoice(3_000_000, "after the upgrade").await.unwrap()));
     scene.receive(alice, 1_000_000).await.unwrap();
