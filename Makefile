@@ -213,7 +213,7 @@ OLD_SOURCES = $(SCRIPTS)/release.sh sources '$(FROM)'
 
 upgrade-test: bitcoind build
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old \
-		$(DEPLOYMENTS) --ignored --nocapture upgrades::rolling upgrades::withdrawals
+		$(DEPLOYMENTS) --ignored --nocapture upgrades::rolling upgrades::withdrawals upgrades::keys::p2_
 
 release-fixtures: bitcoind
 	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(DEPLOYMENTS) --ignored upgrades::write
@@ -225,6 +225,17 @@ histories: system bitcoind build
 		HOLDFAST_SECONDS=$$((60 * $(or $(MINUTES),60))) HOLDFAST_THREADS=$(or $(THREADS),1) \
 		$(DEPLOYMENTS) --nocapture --test-threads 2 $(if $(filter withdrawals,$(ONLY)),,money_on_chain::random::) \
 		$(if $(filter ledger,$(ONLY)),,withdrawal_histories::p2_random)
+
+# With FROM or PROGRAMS, it judges that release instead of today's programs.
+.PHONY: keys-test
+KEY_SEEDS = HOLDFAST_SEED=$(or $(SEED),2) HOLDFAST_SEEDS=$(or $(SEEDS),10)
+keys-test: system bitcoind build
+ifeq ($(FROM)$(PROGRAMS),)
+	$(KEY_SEEDS) $(DEPLOYMENTS) --nocapture gateways::keys::
+else
+	old=$$($(OLD_PROGRAMS)) && HOLDFAST_OLD_PROGRAMS=$$old $(KEY_SEEDS) \
+		$(DEPLOYMENTS) --ignored --nocapture upgrades::keys::a_release
+endif
 
 .PHONY: cold-test
 cold-test: system bitcoind build

@@ -29,6 +29,7 @@ jobs:
           - upgrades
           - database
           - recoveries
+          - keys
           - packages
           - layout
           - year

@@ -67,7 +67,8 @@ pub fn tell(began: Instant, what: &str) {
     LABEL.with_borrow(|label| println!("{label}{:6.1} s  {what}", began.elapsed().as_secs_f64()));
 }
 
-fn setting(name: &str, default: u64) -> u64 {
+/// Reads a number from the environment.
+pub fn setting(name: &str, default: u64) -> u64 {
     let Ok(value) = std::env::var(name) else { return default };
     value.parse().unwrap_or_else(|_| panic!("{name} must be a whole number, is {value:?}"))
 }

@@ -44,6 +44,7 @@ check upgrades "upgrade-test FROM=$LAST_RELEASE" FROM PROGRAMS
 check database database-test THREADS=3
 check recoveries recoveries
 check clients gateway-test KILLS=5 ROUNDS=10
+check keys 'keys-test FROM= PROGRAMS=' SEEDS=4 SEED=$seed
 check examples examples-test
 check packages package-test
 check layout layout-test ONLY=short

@@ -11,6 +11,7 @@ mod grpc;
 mod hijacked;
 mod history;
 mod inquiries;
+pub mod keys;
 mod lnd_fields;
 mod long_lists;
 mod moving_in;

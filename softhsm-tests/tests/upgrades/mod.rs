@@ -5,6 +5,7 @@ mod fixture;
 mod gateway;
 mod init;
 mod key_files;
+mod keys;
 mod rolling;
 mod stored;
 mod vault;

@@ -77,14 +77,14 @@ pub fn install_all(programs: &Programs, installed: &Programs) {
     install_node(programs, installed);
 }
 
-fn install_node(programs: &Programs, installed: &Programs) {
+pub fn install_node(programs: &Programs, installed: &Programs) {
     install(&programs.node, &installed.node);
     install(&programs.front, &installed.front);
     install(&programs.cli, &installed.cli);
 }
 
 /// Processes that run keep their program until they are restarted.
-fn install(program: &Path, place: &Path) {
+pub fn install(program: &Path, place: &Path) {
     let link = place.with_extension("new");
     symlink(program.canonicalize().unwrap_or_else(|error| panic!("{}: {error}", program.display())), &link).unwrap();
     fs::rename(link, place).unwrap();
