@@ -11,8 +11,7 @@
 # A hijacked replica can export any name and any value, but Prometheus sets the label `job`. So each rule about the signers
 # selects their job, and no alert about a hijacked replica depends on a replica's metrics.
 #
-# A scraper without a health token sees no amounts, so the rules read ratios and flags. Programs of version 0.8 lack those. Where
-# a rule reads amounts after an `or`, that part keeps it working until they are upgraded.
+# A scraper without a health token sees no amounts, so the rules read ratios and flags.
 groups:
   - name: holdfast-leadership
     rules:
@@ -376,10 +375,7 @@ groups:
             replica is hijacked.
           runbook: docs/how-to/limits.md#refusals
       - alert: HoldfastAllowanceLow
-        expr: >-
-          max(holdfast_signer_allowance_used_ratio{job="holdfast-signer"}) > 0.8
-          or max(holdfast_signer_spent_today_sat{job="holdfast-signer"})
-          / max(holdfast_signer_daily_allowance_sat{job="holdfast-signer"}) > 0.8
+        expr: max(holdfast_signer_allowance_used_ratio{job="holdfast-signer"}) > 0.8
         labels: {severity: ticket}
         annotations:
           summary: "{{ $value | humanizePercentage }} of the daily allowance is used"
@@ -388,10 +384,7 @@ groups:
             so, raise it. If not, a replica may be hijacked.
           runbook: docs/how-to/limits.md#the-daily-allowance
       - alert: HoldfastBoundFull
-        expr: >-
-          max(holdfast_signer_limit_used_ratio{job="holdfast-signer",limit="forwards"}) > 0.8
-          or max(holdfast_signer_limit_used_sat{job="holdfast-signer",limit="forwards"}
-          / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
+        expr: max(holdfast_signer_limit_used_ratio{job="holdfast-signer",limit="forwards"}) > 0.8
         for: 15m
         labels: {severity: ticket}
         annotations:
@@ -401,8 +394,6 @@ groups:
       - alert: HoldfastLimitNearlyUsed
         expr: >-
           max by (limit) (holdfast_signer_limit_used_ratio{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}) > 0.8
-          or max by (limit) (holdfast_signer_limit_used_sat{job="holdfast-signer",limit!~"daily-allowance|forwards|unordered-payments"}
-          / (holdfast_signer_limit_sat{job="holdfast-signer"} > 0)) > 0.8
         for: 5m
         labels: {severity: ticket}
         annotations:
@@ -411,10 +402,7 @@ groups:
             `holdfast signer limits show` says when it renews and where it is set.
           runbook: docs/how-to/limits.md#daily-limits
       - alert: HoldfastFeesHigh
-        expr: >-
-          max(holdfast_signer_fees_high{job="holdfast-signer"}) == 1
-          or max(holdfast_signer_fees_today_sat{job="holdfast-signer"})
-          > min(holdfast_signer_daily_fees_sat{job="holdfast-signer"})
+        expr: max(holdfast_signer_fees_high{job="holdfast-signer"}) == 1
         labels: {severity: page}
         annotations:
           summary: Today's on-chain fees exceed their limit
@@ -571,10 +559,7 @@ groups:
           summary: An account of the ledger was not compared with the money for a day
           description: A channel never rests, or the check is stuck. `holdfast ledger check` shows which.
       - alert: HoldfastReserveLow
-        expr: >-
-          holdfast_reserve_low == 1
-          or (holdfast_reserve_covers_sat_per_vb and holdfast_reserve_missing_sat > 0)
-          or holdfast_reserve_covers_sat_per_vb < holdfast_claim_fee_rate_sat_per_vb
+        expr: holdfast_reserve_low == 1
         for: 30m
         labels: {severity: ticket}
         annotations:
@@ -670,8 +655,6 @@ groups:
         expr: >-
           max(holdfast_signer_reserve_enough{job="holdfast-signer"}) == 0
           and max(holdfast_signer_watchtower_height{job="holdfast-signer"}) > 0
-          or max(holdfast_signer_reserve_sat{job="holdfast-signer"})
-          < max(holdfast_signer_reserve_needed_sat{job="holdfast-signer"})
         for: 1h
         labels: {severity: ticket}
         annotations:

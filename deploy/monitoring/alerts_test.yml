@@ -23,10 +23,8 @@ tests:
       - {series: 'holdfast_commit_waiting_seconds{instance="a"}', values: '0.01x400'}
       - {series: 'holdfast_database_at_risk{instance="a"}', values: '0 1 1 0x400'}
       - {series: 'holdfast_certificate_remaining_seconds{instance="a"}', values: '20000000x400'}
-      - {series: 'holdfast_signer_daily_allowance_sat{job="holdfast-signer",instance="s"}', values: '100000x400'}
-      - {series: 'holdfast_signer_daily_fees_sat{job="holdfast-signer",instance="s"}', values: '1000000x400'}
-      - {series: 'holdfast_signer_fees_today_sat{job="holdfast-signer",instance="s"}', values: '1000000x400'}
-      - {series: 'holdfast_signer_spent_today_sat{job="holdfast-signer",instance="s"}', values: '70000x400'}
+      - {series: 'holdfast_signer_allowance_used_ratio{job="holdfast-signer",instance="s"}', values: '0.7x400'}
+      - {series: 'holdfast_signer_fees_high{job="holdfast-signer",instance="s"}', values: '0x400'}
       - {series: 'holdfast_signer_chain_height{job="holdfast-signer",instance="s"}', values: '799 799 800x398'}
       - {series: 'holdfast_bitcoind_height{instance="a"}', values: '799 800x399'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="payment"}', values: '60x400'}
@@ -38,9 +36,7 @@ tests:
       - {series: 'holdfast_chain_lag_blocks{instance="a"}', values: '0 0 1 0x400'}
       - {series: 'holdfast_channels{instance="a"}', values: '10x400'}
       - {series: 'holdfast_usable_channels{instance="a"}', values: '9x400'}
-      - {series: 'holdfast_reserve_missing_sat{instance="a"}', values: '0x400'}
-      - {series: 'holdfast_reserve_covers_sat_per_vb{instance="a"}', values: '300x400'}
-      - {series: 'holdfast_claim_fee_rate_sat_per_vb{instance="a"}', values: '20x400'}
+      - {series: 'holdfast_reserve_low{instance="a"}', values: '0x400'}
       - {series: 'holdfast_database_behind{instance="a"}', values: '0x400'}
       - {series: 'holdfast_failed_sends{instance="a"}', values: '0x400'}
       - {series: 'holdfast_claims_underfunded{instance="a"}', values: '0x400'}
@@ -179,16 +175,11 @@ tests:
       - {series: 'holdfast_leading{instance="a"}', values: '1x500'}
       - {series: 'holdfast_signer_ready{job="holdfast-signer",instance="s"}', values: '1x500'}
       - {series: 'holdfast_signer_refusals_total{job="holdfast-signer",instance="s",rule="payment-covered"}', values: '0x450 1x50'}
-      - {series: 'holdfast_signer_daily_allowance_sat{job="holdfast-signer",instance="s"}', values: '100000x500'}
-      - {series: 'holdfast_signer_daily_fees_sat{job="holdfast-signer",instance="s"}', values: '1000000x500'}
-      - {series: 'holdfast_signer_fees_today_sat{job="holdfast-signer",instance="s"}', values: '1000001x500'}
-      - {series: 'holdfast_signer_spent_today_sat{job="holdfast-signer",instance="s"}', values: '90000x500'}
-      - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="forwards"}', values: '1000000x500'}
-      - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="forwards"}', values: '900000x500'}
-      - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="orders-by:shop"}', values: '5000x500'}
-      - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="orders-by:shop"}', values: '4100x500'}
-      - {series: 'holdfast_signer_limit_sat{job="holdfast-signer",instance="s",limit="new-channels"}', values: '5000x500'}
-      - {series: 'holdfast_signer_limit_used_sat{job="holdfast-signer",instance="s",limit="new-channels"}', values: '4000x500'}
+      - {series: 'holdfast_signer_allowance_used_ratio{job="holdfast-signer",instance="s"}', values: '0.9x500'}
+      - {series: 'holdfast_signer_fees_high{job="holdfast-signer",instance="s"}', values: '1x500'}
+      - {series: 'holdfast_signer_limit_used_ratio{job="holdfast-signer",instance="s",limit="forwards"}', values: '0.9x500'}
+      - {series: 'holdfast_signer_limit_used_ratio{job="holdfast-signer",instance="s",limit="orders-by:shop"}', values: '0.82x500'}
+      - {series: 'holdfast_signer_limit_used_ratio{job="holdfast-signer",instance="s",limit="new-channels"}', values: '0.8x500'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="breach"}', values: '140x500'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="payment"}', values: '23x500'}
       - {series: 'holdfast_signer_chain_height{job="holdfast-signer",instance="s"}', values: '800x500'}
@@ -398,11 +389,8 @@ tests:
   - name: a reserve below its target, one below the market, and claims without coins
     interval: 1m
     input_series:
-      - {series: 'holdfast_reserve_missing_sat{instance="low"}', values: '319400x40'}
-      - {series: 'holdfast_reserve_covers_sat_per_vb{instance="low"}', values: '9x40'}
-      - {series: 'holdfast_reserve_missing_sat{instance="spike"}', values: '0x40'}
-      - {series: 'holdfast_reserve_covers_sat_per_vb{instance="spike"}', values: '300x40'}
-      - {series: 'holdfast_claim_fee_rate_sat_per_vb{instance="spike"}', values: '450x40'}
+      - {series: 'holdfast_reserve_low{instance="low"}', values: '1x40'}
+      - {series: 'holdfast_reserve_low{instance="spike"}', values: '1x40'}
       - {series: 'holdfast_claims_underfunded{instance="low"}', values: '2x40'}
       - {series: 'holdfast_claims_underfunded{instance="spike"}', values: '0x30 9x10'}
     promql_expr_test:

@@ -47,14 +47,10 @@ tests:
       - {series: 'holdfast_signer_ready{job="holdfast",instance="a"}', values: '1x200'}
       - {series: 'holdfast_signer_chain_height{job="holdfast-signer",instance="s"}', values: '800x200'}
       - {series: 'holdfast_signer_chain_height{job="holdfast",instance="a"}', values: '800+1x200'}
-      - {series: 'holdfast_signer_daily_allowance_sat{job="holdfast-signer",instance="s"}', values: '100000x200'}
-      - {series: 'holdfast_signer_daily_allowance_sat{job="holdfast",instance="a"}', values: '1e15x200'}
-      - {series: 'holdfast_signer_spent_today_sat{job="holdfast-signer",instance="s"}', values: '90000x200'}
-      - {series: 'holdfast_signer_spent_today_sat{job="holdfast",instance="a"}', values: '0x200'}
-      - {series: 'holdfast_signer_daily_fees_sat{job="holdfast-signer",instance="s"}', values: '1000000x200'}
-      - {series: 'holdfast_signer_daily_fees_sat{job="holdfast",instance="a"}', values: '1e15x200'}
-      - {series: 'holdfast_signer_fees_today_sat{job="holdfast-signer",instance="s"}', values: '2000000x200'}
-      - {series: 'holdfast_signer_fees_today_sat{job="holdfast",instance="a"}', values: '0x200'}
+      - {series: 'holdfast_signer_allowance_used_ratio{job="holdfast-signer",instance="s"}', values: '0.9x200'}
+      - {series: 'holdfast_signer_allowance_used_ratio{job="holdfast",instance="a"}', values: '0x200'}
+      - {series: 'holdfast_signer_fees_high{job="holdfast-signer",instance="s"}', values: '1x200'}
+      - {series: 'holdfast_signer_fees_high{job="holdfast",instance="a"}', values: '0x200'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="breach"}', values: '100x200'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast",instance="a",what="breach"}', values: '1000x200'}
       - {series: 'holdfast_signer_deadline_blocks{job="holdfast-signer",instance="s",what="payment"}', values: '20x200'}
@@ -67,10 +63,10 @@ tests:
       - {series: 'holdfast_signer_watchtower_up{job="holdfast",instance="a"}', values: '1x200'}
       - {series: 'holdfast_signer_bitcoind_up{job="holdfast-signer",instance="s"}', values: '1x200'}
       - {series: 'holdfast_signer_bitcoind_up{job="holdfast",instance="a"}', values: '1x200'}
-      - {series: 'holdfast_signer_reserve_sat{job="holdfast-signer",instance="s"}', values: '0x200'}
-      - {series: 'holdfast_signer_reserve_sat{job="holdfast",instance="a"}', values: '1e9x200'}
-      - {series: 'holdfast_signer_reserve_needed_sat{job="holdfast-signer",instance="s"}', values: '200000x200'}
-      - {series: 'holdfast_signer_reserve_needed_sat{job="holdfast",instance="a"}', values: '0x200'}
+      - {series: 'holdfast_signer_reserve_enough{job="holdfast-signer",instance="s"}', values: '0x200'}
+      - {series: 'holdfast_signer_reserve_enough{job="holdfast",instance="a"}', values: '1x200'}
+      - {series: 'holdfast_signer_watchtower_height{job="holdfast-signer",instance="s"}', values: '800x200'}
+      - {series: 'holdfast_signer_watchtower_height{job="holdfast",instance="a"}', values: '0x200'}
       - {series: 'holdfast_leading{job="holdfast",instance="a"}', values: '1x200'}
       - {series: 'holdfast_term{job="holdfast",instance="a"}', values: '1x200'}
       - {series: 'holdfast_bitcoind_height{job="holdfast",instance="a"}', values: '800x200'}
@@ -114,18 +110,16 @@ tests:
       - {series: 'holdfast_signer_bitcoind_configured{job="holdfast-signer",instance="none"}', values: '0x90'}
       - {series: 'holdfast_signer_bitcoind_up{job="holdfast-signer",instance="none"}', values: '0x90'}
       - {series: 'holdfast_signer_watchtower_up{job="holdfast-signer",instance="none"}', values: '0x90'}
-      - {series: 'holdfast_signer_reserve_sat{job="holdfast-signer",instance="none"}', values: '0x90'}
-      - {series: 'holdfast_signer_reserve_needed_sat{job="holdfast-signer",instance="none"}', values: '0x90'}
+      - {series: 'holdfast_signer_reserve_enough{job="holdfast-signer",instance="none"}', values: '0x90'}
       - {series: 'holdfast_signer_bitcoind_configured{job="holdfast-signer",instance="s"}', values: '1x90'}
       - {series: 'holdfast_signer_bitcoind_up{job="holdfast-signer",instance="s"}', values: '1x9 0x80'}
       - {series: 'holdfast_signer_watchtower_up{job="holdfast-signer",instance="s"}', values: '1x9 0x80'}
-      - {series: 'holdfast_signer_reserve_sat{job="holdfast-signer",instance="s"}', values: '0x90'}
-      - {series: 'holdfast_signer_reserve_needed_sat{job="holdfast-signer",instance="s"}', values: '234000x90'}
+      - {series: 'holdfast_signer_reserve_enough{job="holdfast-signer",instance="s"}', values: '0x90'}
       - {series: 'holdfast_signer_bitcoind_configured{job="holdfast-signer",instance="t"}', values: '1x90'}
       - {series: 'holdfast_signer_bitcoind_up{job="holdfast-signer",instance="t"}', values: '1x90'}
       - {series: 'holdfast_signer_watchtower_up{job="holdfast-signer",instance="t"}', values: '1x90'}
-      - {series: 'holdfast_signer_reserve_sat{job="holdfast-signer",instance="t"}', values: '300000x90'}
-      - {series: 'holdfast_signer_reserve_needed_sat{job="holdfast-signer",instance="t"}', values: '234000x90'}
+      - {series: 'holdfast_signer_reserve_enough{job="holdfast-signer",instance="t"}', values: '1x90'}
+      - {series: 'holdfast_signer_watchtower_height{job="holdfast-signer",instance="t"}', values: '800x90'}
       - {series: 'holdfast_signer_watchtower_transactions_total{job="holdfast-signer",instance="t"}', values: '0x39 2x50'}
       - {series: 'holdfast_signer_watchtower_stuck_claims{job="holdfast-signer",instance="t"}', values: '0x39 1x50'}
     promql_expr_test:

@@ -226,7 +226,6 @@ mod tests {
         assert!(server.get_with(logged_in, "/metrics").await.1.contains("\nholdfast_balance_sat{"));
     }
 
-    /// After its first `or`, an alert may read amounts, which programs of version 0.8 have in place of the ratios.
     #[test]
     fn every_alert_can_fire_without_a_login() {
         let alerts = include_str!("../../../deploy/monitoring/alerts.yml");
@@ -234,11 +233,8 @@ mod tests {
             let (name, rest) = alert.split_once('\n').unwrap();
             let (_, rest) = rest.split_once("expr:").unwrap();
             let expression = rest.split("labels:").next().unwrap();
-            let needs_login = |part: &str| {
-                let mut words = part.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
-                words.any(holdfast_ops::login::needs_login)
-            };
-            assert!(!needs_login(expression.split(" or ").next().unwrap()), "{name} needs a ratio or a flag");
+            let mut words = expression.split(|letter: char| !letter.is_ascii_alphanumeric() && letter != '_');
+            assert!(!words.any(holdfast_ops::login::needs_login), "{name} needs a ratio or a flag");
         }
     }
 
