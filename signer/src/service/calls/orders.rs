@@ -59,7 +59,6 @@ impl<'a> Call<'a> {
             }
         }
         let recorded_internal = matches!(what, Some(What::Internal(_)));
-        let gave_up = matches!(what, Some(What::GiveUp(_)));
         let planned = what.map(|what| planned(what, &invoice, spare_msat)).transpose()?;
         let note = note_entry(note, planned.as_ref())?;
         let approval = order.as_ref().map(of_order).or_else(|| of_planned(planned.as_ref()?));
@@ -87,7 +86,7 @@ impl<'a> Call<'a> {
             }
             Ok(())
         };
-        Decision::Several(Box::new(decide)).then(move || Ok(v1::ApproveResponse { recorded_internal, gave_up }))
+        Decision::Several(Box::new(decide)).then(move || Ok(v1::ApproveResponse { recorded_internal }))
     }
 
     pub fn release(&mut self, request: v1::ReleaseRequest) -> Result<Parsed<'a, v1::ReleaseResponse>, Error> {

@@ -238,7 +238,7 @@ impl<'a> Call<'a> {
             }
             Ok(())
         };
-        Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse { gave_up: true, ..Default::default() }))
+        Decision::Several(Box::new(decide)).then(|| Ok(v1::ApproveResponse::default()))
     }
 }
 

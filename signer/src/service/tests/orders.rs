@@ -378,9 +378,7 @@ fn the_leader_gives_up_the_order_for_a_payment_or_an_offer() {
         (by_offer(), give_up(Some(Payee::Offer(offer.clone())))),
     ] {
         side.approve(Some(&operator.order(&node_id, 600, ordered)), Some(spending.clone())).unwrap();
-        let request = v1::ApproveRequest { term: side.term, what: Some(form.clone()), ..Default::default() };
-        let answer = side.core.approve(&side.caller, request).unwrap();
-        assert!(answer.gave_up, "version 0.8 reads this");
+        side.approve(None, Some(form.clone())).unwrap();
         assert_eq!(refused(side.approve(None, Some(spending))), "payment-covered", "{form:?}");
     }
     assert_eq!(misused(side.approve(None, Some(give_up(None)))), "give_up.payee");
