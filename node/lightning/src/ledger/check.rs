@@ -209,7 +209,8 @@ impl Ledger {
             verdict.is_some_and(|it| it.is_compared && matches!(it.figures.held, Held::Closed { .. }))
         };
         let moved_on = block_in_place(|| self.moved_on_channels());
-        if !moved_on.iter().all(is_settled) {
+        // The node finds the lost payments only when an operator accepts the loss.
+        if self.parts.restore.behind().is_some() || !moved_on.iter().all(is_settled) {
             return Some(());
         }
         let found = if moved_on.is_empty() {
@@ -339,7 +340,7 @@ impl Ledger {
         let unexplained_close_msat = block_in_place(|| {
             let height = self.parts.manager.current_best_block().height;
             let closes_msat: i64 = self.books().channels.values().map(|book| book.unexplained_msat(height)).sum();
-            closes_msat + self.remainder().unexplained_msat(height)
+            closes_msat + self.remainders().unexplained_msat(height)
         });
         let result = v1::CheckLedgerResponse {
             accounts: shown.map(|(account, verdict)| verdict.message(account)).collect(),
