@@ -1,5 +1,7 @@
 //! Compares the ledger with bitcoind and the peers' books. It takes no amount from our node.
 
+use std::collections::BTreeMap;
+
 use anyhow::{Context, Result, ensure};
 use bitcoin::{Address, Amount, Network, ScriptBuf, Transaction, Txid};
 use holdfast_local::{Counterparty, Probe};
@@ -12,6 +14,8 @@ use serde_json::{Value, json};
 pub const SWEEP_MSAT: i64 = 5_000_000;
 /// The account of the payments that a restore has found.
 const UNKNOWN: &str = "channel:unknown";
+/// The node reports no difference up to this.
+const DUST_MSAT: i64 = 547_000;
 
 pub struct Judge<'a> {
     scene: &'a Scene,
@@ -23,6 +27,8 @@ pub struct Judge<'a> {
     pub forwarded_msat: u64,
     /// What the channels' accounts must lack: payments from before the first step, and those that a restore has lost.
     forgotten: Lightning,
+    /// The part of that from before the first step.
+    earlier: Lightning,
     /// Each payment that a peer may receive, and each withdrawal that was ordered.
     pub payments_msat: Vec<u64>,
     pub withdrawals_sat: Vec<u64>,
@@ -32,8 +38,8 @@ pub struct Judge<'a> {
     /// The accounts of the channels that a restore has closed, our last share according to the peer, and the cost of
     /// the commitment.
     pub given_up: Vec<(String, i64, i64)>,
-    /// For each of them, by how many millisatoshi our share had grown since the backup, and the height of the restore.
-    pub unbooked: Vec<(i64, u32)>,
+    /// The same accounts, by how many millisatoshi our share had grown since the backup, and the height of the restore.
+    pub unbooked: Vec<(String, i64, u32)>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -47,6 +53,7 @@ impl<'a> Judge<'a> {
     pub async fn new(scene: &'a Scene) -> Result<Self> {
         scene.balances().await?;
         let (ours, payments_msat) = (scene.ok(&["wallet", "descriptors"]), peers_received_msat(scene));
+        let earlier = Lightning { sent_msat: payments_msat.iter().sum(), ..Lightning::default() };
         Ok(Self {
             scene,
             before: scene.entries().await?,
@@ -55,7 +62,8 @@ impl<'a> Judge<'a> {
             ),
             totals: Lightning::default(),
             forwarded_msat: 0,
-            forgotten: Lightning { sent_msat: payments_msat.iter().sum(), ..Lightning::default() },
+            forgotten: earlier,
+            earlier,
             payments_msat,
             withdrawals_sat: vec![],
             deposits: vec![],
@@ -86,27 +94,71 @@ impl<'a> Judge<'a> {
         self.scene.wait_for("the ledger to agree with bitcoind", PROMPT, agrees).await
     }
 
-    /// The node must report what restores have lost and not found again, for a day and unless it is dust, and no other
-    /// difference in a close.
+    /// The node must book what each given-up channel has moved in lost commits. It must report what it has not found
+    /// again of that, for a day and unless it is dust, and no other difference in a close.
     pub async fn explains_the_closes(&self) -> Result<()> {
         let reported_msat = self.scene.ledger_is_equal().await?.unexplained_close_msat;
-        let found = found(&self.scene.entries().await?);
-        let [received_msat, sent_msat, fees_msat] =
-            [Kind::Received, Kind::Sent, Kind::RoutingFee].map(|kind| found.change_msat(kind));
-        let is_lost = received_msat.unsigned_abs() <= self.forgotten.received_msat
-            && sent_msat.unsigned_abs() <= self.forgotten.sent_msat;
-        ensure!(is_lost, "the node has found more than was lost:\n{}", lines(&found));
-        let grown_msat: i64 = self.unbooked.iter().map(|(msat, _)| msat).sum();
-        let rest_msat = (grown_msat - received_msat - sent_msat - fees_msat).abs();
-        // A commitment rounds our share to satoshi.
-        let rounding_msat = 1000 * i64::try_from(self.unbooked.len())?;
-        let reported = |msat: i64| if msat > 546_000 { msat } else { 0 };
+        let unknown = of_unknown(&self.scene.entries().await?);
+        self.has_passed_on(&unknown)?;
         let height = self.scene.bitcoind().height().await?;
-        let is_recent = self.unbooked.iter().all(|(_, restored)| height < restored + 144);
-        let least_msat = if is_recent { reported(rest_msat - rounding_msat - 1000) } else { 0 };
-        let expected = least_msat..=reported(rest_msat + rounding_msat);
+        // Each remainder, and the height of the newest restore whose channel had settled when it last changed.
+        let (mut remainders, mut restored) = (BTreeMap::<&str, (i64, u32)>::new(), 0u32);
+        for entry in &unknown.0 {
+            if let Some((.., at)) = self.unbooked.iter().find(|(account, ..)| is_of(entry, account)) {
+                restored = restored.max(*at);
+            } else if matches!(entry.kind(), Kind::Lost | Kind::Recovery) {
+                let remainder = remainders.entry(&entry.reference).or_default();
+                *remainder = (remainder.0 + entry.change_msat, restored);
+            }
+        }
+        let (mut least_msat, mut most_msat) = (0, 0);
+        for (msat, restored) in remainders.into_values().filter(|(msat, _)| msat.abs() > DUST_MSAT) {
+            least_msat += if height < restored + 144 { msat.abs() } else { 0 };
+            most_msat += msat.abs();
+        }
+        let expected = least_msat..=most_msat;
         println!("closes differ by {reported_msat} msat");
         ensure!(expected.contains(&reported_msat), "closes must differ by {expected:?} msat");
+        Ok(())
+    }
+
+    /// The unknown channel must be empty, and have got from each channel what the peer says that it has moved.
+    fn has_passed_on(&self, unknown: &Entries) -> Result<()> {
+        let all = lines(unknown);
+        ensure!(unknown.balance_msat(UNKNOWN) == 0, "the unknown channel has money:\n{all}");
+        for (account, grown_msat, _) in &self.unbooked {
+            let passed_msat = unknown.balance_msat(account);
+            // A commitment rounds our share to satoshi, and gives dust to the miners.
+            let is_right =
+                (passed_msat - grown_msat).abs() <= 1000 || passed_msat.abs().max(grown_msat.abs()) <= DUST_MSAT;
+            ensure!(is_right, "{account} has grown by {grown_msat} msat, and got {passed_msat}:\n{all}");
+        }
+        Ok(())
+    }
+
+    /// Fails if the unknown channel has anything but lost payments, each once, what given-up channels have passed on,
+    /// and remainders.
+    fn has_found_only_the_lost(&self, entries: &Entries) -> Result<()> {
+        let unknown = of_unknown(entries);
+        let all = lines(&unknown);
+        for entry in &unknown.0 {
+            let is_same = |other: &&v1::LedgerEntry| other.kind == entry.kind && other.reference == entry.reference;
+            let is_allowed = match entry.kind() {
+                Kind::Received | Kind::Sent | Kind::RoutingFee => entries.0.iter().filter(is_same).count() == 1,
+                Kind::Lost => is_of(entry, "outside"),
+                Kind::Recovery => {
+                    is_of(entry, "outside") || self.unbooked.iter().any(|(account, ..)| is_of(entry, account))
+                }
+                _ => false,
+            };
+            ensure!(is_allowed, "no restore explains {entry:?}:\n{all}");
+        }
+        // The payees are our peers, so they get all that we pay.
+        let paid_msat = -unknown.change_msat(Kind::Sent) - unknown.change_msat(Kind::RoutingFee);
+        let lost = self.forgotten.minus(self.earlier);
+        let is_lost = (0..=lost.received_msat.cast_signed()).contains(&unknown.change_msat(Kind::Received))
+            && (0..=lost.sent_msat.cast_signed()).contains(&paid_msat);
+        ensure!(is_lost, "the node has found more than was lost:\n{all}");
         Ok(())
     }
 
@@ -121,12 +173,9 @@ impl<'a> Judge<'a> {
             let is_whole = (0..cost_msat + 1000).contains(&(share_msat - claimed_msat));
             ensure!(is_whole, "{account} had {share_msat} msat, and has paid {claimed_msat}:\n{all}");
         }
-        // The payments that a restore has lost are booked in the unknown channel.
-        let is_given_up = |entry: &v1::LedgerEntry| {
-            self.given_up.iter().any(|(account, ..)| [&entry.from_account, &entry.to_account].contains(&account))
-        };
-        let is_restored = |entry: &v1::LedgerEntry| is_given_up(entry) || is_unknown(entry);
-        let of = |kind| entries.0.iter().filter(move |entry| entry.kind() == kind && !is_restored(entry));
+        // Only the unknown channel has the remainder of a restore.
+        self.has_passed_on(&of_unknown(&entries))?;
+        let of = |kind| entries.0.iter().filter(move |entry| entry.kind() == kind && !is_of(entry, UNKNOWN));
         // A share below the dust limit has no output.
         let is_dust = of(Kind::Lost).all(|entry| entry.amount_msat < 546_000);
         ensure!(is_dust && of(Kind::Lost).count() <= self.closes, "more than dust is lost:\n{all}");
@@ -156,6 +205,7 @@ impl<'a> Judge<'a> {
 
     /// What the ledger says, and what it must say. Fails if anything was paid twice, because no wait undoes that.
     async fn figures(&self, entries: &Entries) -> Result<Vec<(String, i64, i64)>> {
+        self.has_found_only_the_lost(entries)?;
         let mut all = vec![("wallet".into(), entries.balance_msat("wallet"), self.wallet_msat().await?)];
         for (account, msat) in shares_msat(self.scene) {
             all.push((account.clone(), entries.balance_msat(&account), msat));
@@ -171,7 +221,7 @@ impl<'a> Judge<'a> {
             (Kind::Deposit, deposited.cast_signed() * 1000),
             (Kind::Withdrawal, -withdrawn.iter().sum::<u64>().cast_signed() * 1000),
         ] {
-            let earlier_msat = self.before.change_msat(kind) + found(entries).change_msat(kind);
+            let earlier_msat = self.before.change_msat(kind) + of_unknown(entries).change_msat(kind);
             all.push((format!("{kind:?}"), entries.change_msat(kind) - earlier_msat, msat));
         }
         let twice = (
@@ -234,12 +284,12 @@ pub fn elsewhere() -> Address {
 }
 
 /// The entries of the unknown channel.
-fn found(entries: &Entries) -> Entries {
-    Entries(entries.0.iter().filter(|entry| is_unknown(entry)).cloned().collect())
+fn of_unknown(entries: &Entries) -> Entries {
+    Entries(entries.0.iter().filter(|entry| is_of(entry, UNKNOWN)).cloned().collect())
 }
 
-fn is_unknown(entry: &v1::LedgerEntry) -> bool {
-    entry.from_account == UNKNOWN || entry.to_account == UNKNOWN
+fn is_of(entry: &v1::LedgerEntry, account: &str) -> bool {
+    entry.from_account == account || entry.to_account == account
 }
 
 fn peers_received_msat(scene: &Scene) -> Vec<u64> {

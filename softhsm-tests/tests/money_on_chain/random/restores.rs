@@ -77,7 +77,7 @@ impl History<'_> {
                 let (_, share_msat) = shares.iter().find(|(of, _)| *of == account).context("the channel's share")?;
                 let cost_msat = self.commitment_cost_msat(&channel).await?;
                 let (_, old_msat) = old_shares.iter().find(|(of, _)| *of == account).context("the old share")?;
-                self.judge.unbooked.push((share_msat - old_msat, scene.bitcoind().height().await?));
+                self.judge.unbooked.push((account.clone(), share_msat - old_msat, scene.bitcoind().height().await?));
                 self.judge.given_up.push((account, *share_msat, cost_msat));
                 self.closed(peer).await?;
                 without_channel.push(peer);
