@@ -22,8 +22,8 @@ pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "
 /// The calls that gateways serve, each with its option `rest` in node.proto.
 pub const ROUTES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/routes.rs"));
 
-/// What is unavailable if `SettleInvoice` has claimed a payment that its payer can still take back.
-pub const NOT_COLLECTED: &str = "the payment is claimed, but its peer or the chain has yet to confirm that: call again";
+/// The retry delay of a call for which the leader has waited already. Our client leaves such a repeat to its caller.
+pub const LONG_RETRY_MS: u32 = 5_000;
 
 /// Why `SendCoins` refuses a request that has neither `amount_sat` nor `send_all`.
 pub const AMOUNT_MISSING: &str = "is missing: give the amount, or set send_all to send everything";

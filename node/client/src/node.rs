@@ -80,7 +80,7 @@ impl Node {
                     let cause = Cause::Replica { problem: Problem::of_call(status.clone(), &endpoint), endpoint };
                     match Error::from(status.clone()) {
                         // The leader has waited already, and the peer may be away for hours.
-                        Error::Unavailable { what, .. } if what == node::NOT_COLLECTED => {
+                        Error::Unavailable { retry_after_ms, .. } if retry_after_ms >= node::LONG_RETRY_MS => {
                             return Err(Failure { cause, may_be_done: true });
                         }
                         // A retry may succeed, at another replica or at this one.

@@ -8,7 +8,7 @@ use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatu
 use holdfast_proto::{
     error::Error,
     node::{
-        NOT_COLLECTED, Word,
+        LONG_RETRY_MS, Word,
         v1::{self, FailureReason},
     },
 };
@@ -105,7 +105,10 @@ impl Receiving {
         match row.status() {
             v1::PaymentStatus::Succeeded => Ok(row),
             v1::PaymentStatus::Failed => Err(Error::misuse("payment_hash", "was taken back by its payer")),
-            _ => Err(Error::unavailable(NOT_COLLECTED)),
+            _ => Err(Error::Unavailable {
+                what: "the payment is claimed, but its peer or the chain has yet to confirm that: call again".into(),
+                retry_after_ms: LONG_RETRY_MS,
+            }),
         }
     }
 
