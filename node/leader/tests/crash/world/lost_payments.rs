@@ -167,6 +167,24 @@ fn p6_no_order_reaches_signers_that_may_have_forgotten_its_lost_payment() {
 }
 
 #[test]
+fn p6_a_refused_payment_keeps_its_key_while_it_stays_pending() {
+    let mut world = World::with_payee();
+    let (node, unheard) = (world.ours.node.clone(), ChannelId([0; 32]));
+    node.restore().listen_for([unheard].into());
+    // Its first step refuses this order.
+    let request = v1::SendKeysendRequest { order: vec![0xff], ..world.request("refused") };
+    let (answer, status) = world.keysend(request);
+    assert_eq!((answer.map(|it| it.status()), status), (Ok(v1::PaymentStatus::Pending), Some(Pending)));
+
+    node.restore().heard(&unheard);
+    let by_key =
+        |world: &mut World| world.look_up(Subject::IdempotencyKey("refused".into())).unwrap().map(|it| it.status());
+    assert_eq!(by_key(&mut world), Some(v1::PaymentStatus::Pending));
+    assert_eq!((world.drive(), world.htlcs()), (Some(Failed), 0));
+    assert_eq!(by_key(&mut world), Some(v1::PaymentStatus::Failed));
+}
+
+#[test]
 fn p6_a_key_does_not_get_the_success_of_its_lost_retry() {
     let mut world = World::with_payee();
     world.order_payment();
