@@ -174,6 +174,8 @@ rules! {
     others {
         /// The database has lost commits that may have carried out the request.
         DatabaseBehind = "database-behind",
+        /// A standby has failed its rehearsal of a takeover.
+        StandbyRehearsal = "standby-rehearsal",
         /// The request has crashed earlier leaders.
         Quarantine = "quarantine",
         /// The idempotency key belongs to another request, which may have paid.

@@ -14,7 +14,7 @@ use std::{
 };
 
 use holdfast_ops::{exit::Exit, memory};
-use holdfast_proto::error::Error;
+use holdfast_proto::{error::Error, rule::Rule};
 use tokio::{
     process::Command,
     time::{sleep, timeout},
@@ -105,7 +105,7 @@ impl Replica {
             "replica {standby} has failed its rehearsal of a takeover, so the node may be left without a leader: see \
              `holdfast doctor` or that replica's log for the cause, or run `holdfast leader handover --force`"
         );
-        Err(Error::refused("standby-rehearsal", why))
+        Err(Error::refused(Rule::StandbyRehearsal, why))
     }
 
     /// The name of another live replica whose last rehearsal has failed.

@@ -23,6 +23,7 @@ async fn p3_handover_passes_the_lead_and_fails_no_payment() {
     let failed: Vec<_> = sent.iter().filter(|sent| matches!(sent.outcome, Outcome::Failed { .. })).collect();
     assert!(failed.is_empty(), "{summary:?}: {failed:?}");
 
+    scene.ledger_is_equal().await.unwrap();
     a_failed_rehearsal_stops_a_handover_unless_it_is_forced(&scene, second, first).await;
 }
 

@@ -73,13 +73,7 @@ impl LightningNode {
             Subject::PaymentId(id) => {
                 let id = parse::hash("payment_id", &id)?;
                 // A retry that came while the fence waited has missed its commit.
-                if self
-                    .payments
-                    .sending
-                    .accepted
-                    .get(&id)
-                    .is_some_and(|retry| retry.commit > self.calls.queue().commits())
-                {
+                if self.payments.sending.accepted.is_staged(&id) {
                     self.calls.committed().await?;
                 }
                 let row = self.payments.sending.outbound_row(id).await?;

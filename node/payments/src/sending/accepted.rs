@@ -349,7 +349,7 @@ impl Accepted {
     }
 
     /// Whether the commit that accepts this payment is not durable yet.
-    pub(super) fn is_staged(&self, id: &[u8; 32]) -> bool {
+    pub fn is_staged(&self, id: &[u8; 32]) -> bool {
         self.get(id).is_some_and(|entry| entry.commit > self.queue.commits())
     }
 

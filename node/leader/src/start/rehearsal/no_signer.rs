@@ -5,6 +5,7 @@
 use std::{panic::resume_unwind, sync::Arc, time::Duration};
 
 use bitcoin::{CompressedPublicKey, ScriptBuf, secp256k1::PublicKey};
+use holdfast_proto::rule::Rule;
 use holdfast_signer_client::{Destinations, Error, Fatal, Options, RemoteKeys, Transport, for_each_call, v1};
 
 pub(super) fn keys(node_id: PublicKey) -> Result<RemoteKeys, Error> {
@@ -25,7 +26,7 @@ macro_rules! refuse {
     (get_per_commitment_points $($rest:tt)*) => {};
     ($call:ident $request:ident $response:ident) => {
         fn $call(&self, _: v1::$request) -> Result<v1::$response, Error> {
-            Err(Error::refused("paused", "a rehearsal has no signer"))
+            Err(Error::refused(Rule::Paused, "a rehearsal has no signer"))
         }
     };
 }
