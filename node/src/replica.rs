@@ -37,7 +37,7 @@ mod warm;
 use std::{
     fmt, process,
     sync::{
-        Arc, Mutex, OnceLock, PoisonError, RwLock,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     thread,
@@ -65,6 +65,7 @@ use holdfast_store::{
     postgres::{self, PgReader, StoreError},
 };
 use holdfast_wallet::Destinations;
+use parking_lot::{Mutex, RwLock};
 use tokio::{
     sync::{mpsc, oneshot, watch},
     time::timeout,
@@ -261,7 +262,7 @@ impl Replica {
         let _following = AbortOnDrop(tokio::spawn(self.clone().follow_store()).abort_handle());
         let passes = step_down::Passes::default();
         let report = |failed| {
-            let health = &mut *self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let health = &mut *self.health.lock();
             health.failed_takeovers.note(failed, health.term, Instant::now());
         };
         // Only a replica that can follow the chain waits for the lock.
@@ -292,7 +293,7 @@ impl Replica {
 
     /// The node, while this replica leads.
     pub fn node(&self) -> Option<Arc<LightningNode>> {
-        match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.role.read() {
             Role::Leading { node, .. } => Some(node.clone()),
             Role::StandingBy => None,
         }
@@ -347,9 +348,8 @@ impl Replica {
         }
         tasks.spawn(keep_marks(node.clone(), heartbeat));
         // This takeover has disproved it, and the next leader must not take it for a standby's.
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).failed_rehearsal = None;
-        *self.role.write().unwrap_or_else(PoisonError::into_inner) =
-            Role::Leading { term, node: node.clone(), commits: prepared.times };
+        self.health.lock().failed_rehearsal = None;
+        *self.role.write() = Role::Leading { term, node: node.clone(), commits: prepared.times };
         let (handover, mut handovers) = mpsc::channel(1);
         self.handovers.send_replace(Some(handover));
         phases.end("start");
@@ -383,7 +383,7 @@ impl Replica {
         };
         tracing::info!(term, "handing over");
         node.drain(patience).await;
-        *self.role.write().unwrap_or_else(PoisonError::into_inner) = Role::StandingBy;
+        *self.role.write() = Role::StandingBy;
         tasks.shutdown().await;
         // Cannot fail: until now, the thread could end only together with the process.
         let _ = stop.send(());

@@ -4,7 +4,7 @@ use std::{
     collections::{HashMap, HashSet},
     convert::Infallible,
     pin::Pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use holdfast_proto::{
         v1::{self, EventTopic},
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{mpsc, watch},
     time::{sleep, timeout},
@@ -91,8 +92,7 @@ impl Places {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, usize>> {
-        // A panic cannot leave a half-done change behind.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

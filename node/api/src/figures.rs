@@ -3,12 +3,13 @@
 use std::{
     collections::BTreeMap,
     fmt, fs,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use holdfast_ops::memory;
 use holdfast_proto::node::{Word, unix_ms};
+use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
     encoding::{DescriptorEncoder, EncodeMetric, MetricEncoder},
@@ -23,13 +24,13 @@ pub(super) struct Figures(Arc<Mutex<Option<Arc<Snapshot>>>>);
 
 impl Figures {
     pub fn show(&self, snapshot: Arc<Snapshot>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some(snapshot);
+        *self.0.lock() = Some(snapshot);
     }
 }
 
 impl Collector for Figures {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let snapshot = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let snapshot = self.0.lock().clone();
         let values = snapshot.as_deref().map(values).unwrap_or_default();
         for (name, help) in GAUGES {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;

@@ -1,9 +1,8 @@
 //! Access control for operators: the configuration gives each name a role, and each call requires one.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{PoisonError, RwLock},
-};
+use std::collections::{BTreeMap, BTreeSet};
+
+use parking_lot::RwLock;
 
 pub use holdfast_proto::roles::{OperatorRole, required};
 use holdfast_proto::{
@@ -105,12 +104,12 @@ impl Operators {
 
     /// Applies these roles from now on, also on open connections.
     pub fn adopt(&self, roles: Roles) {
-        *self.roles.write().unwrap_or_else(PoisonError::into_inner) = Some(roles);
+        *self.roles.write() = Some(roles);
     }
 
     /// Refuses exactly these identities from now on, whatever their role.
     pub fn revoke(&self, identities: BTreeSet<String>) {
-        *self.revoked.write().unwrap_or_else(PoisonError::into_inner) = identities;
+        *self.revoked.write() = identities;
     }
 
     /// Whether `caller` may make this call of `holdfast.node.v1.Node`.
@@ -139,7 +138,7 @@ impl Operators {
     }
 
     fn admit(&self, caller: &Identity, what: &str, needed: OperatorRole, replicas: bool) -> Result<(), Error> {
-        if self.revoked.read().unwrap_or_else(PoisonError::into_inner).contains(&caller.to_string()) {
+        if self.revoked.read().contains(&caller.to_string()) {
             return Err(Error::refused(Rule::Identity, format!("the certificate of {caller} was revoked")));
         }
         match caller.role {
@@ -166,7 +165,7 @@ impl Operators {
     }
 
     fn with_roles<T>(&self, read: impl FnOnce(&Roles) -> T) -> Option<T> {
-        self.roles.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(read)
+        self.roles.read().as_ref().map(read)
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -12,6 +12,7 @@ use holdfast_proto::{
     node::v1,
     signer::v1::{GetNodeInfoResponse, Limit, Loss},
 };
+use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
     sync,
@@ -198,12 +199,12 @@ impl Observer {
             let taken = spawn_blocking(move || {
                 let _turn = turn;
                 let snapshot = Handle::current().block_on(take(&*backend));
-                *latest.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(snapshot);
+                *latest.lock() = Arc::new(snapshot);
             });
             // After the deadline, or when the runtime ends, the last snapshot has to do.
             fresh = matches!(timeout_at(deadline, taken).await, Ok(Ok(())));
         }
-        let latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let latest = self.latest.lock().clone();
         match fresh {
             true => latest,
             false => Arc::new(Snapshot {

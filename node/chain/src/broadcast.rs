@@ -2,11 +2,12 @@
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use bitcoin::{Transaction, Txid};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{bitcoind::Bitcoind, fleet::Sent};
@@ -38,8 +39,7 @@ struct Waiting(Arc<Mutex<HashSet<Vec<Txid>>>>);
 
 impl Waiting {
     fn packages(&self) -> MutexGuard<'_, HashSet<Vec<Txid>>> {
-        // Each change is a single insert or remove.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

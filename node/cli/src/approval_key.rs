@@ -6,7 +6,6 @@ use std::{
     io::Write,
     os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
 };
 
 use bitcoin::hashes::{Hash, sha256};
@@ -19,6 +18,7 @@ use cryptoki::{
 };
 use holdfast_input::file;
 use holdfast_proto::quorum::{ApprovalKey, FileKey};
+use parking_lot::Mutex;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -91,7 +91,7 @@ pub struct Token {
 
 impl Token {
     fn with_session<T>(&self, work: impl FnOnce(&Session) -> Attempt<T>) -> Result<T, String> {
-        let mut kept = self.session.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.session.lock();
         let session = kept.take().map_or_else(|| self.log_in(), Ok);
         let done = session.and_then(|session| work(kept.insert(session)));
         done.map_err(|error| format!("token {}: {error}", self.token_label))

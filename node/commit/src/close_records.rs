@@ -9,14 +9,12 @@
 //! gate and the `close_watch` ask these records which channels are closing cooperatively. Channels that were closing
 //! when a replica stopped are recorded here as well, and closed again.
 
-use std::{
-    collections::{BTreeMap, HashMap, btree_map},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, HashMap, btree_map};
 
 use bitcoin::{OutPoint, Sequence, Transaction, absolute::LockTime, consensus};
 use holdfast_model::{KvKey, KvWrite};
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The namespace of signed closing transactions.
 const SIGNED: &str = "closing";
@@ -129,8 +127,7 @@ impl CloseRecords {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        // Each change is a single insert or remove.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 

@@ -1,10 +1,7 @@
 //! Keeps LDK from broadcasting the latest commitment of a channel that is closing cooperatively, or whose state is stale.
 //! Also passes on the events that a stale monitor has missed.
 
-use std::{
-    ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{ops::Deref, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_encoding::update::without_broadcast;
@@ -17,6 +14,7 @@ use lightning::{
     ln::types::ChannelId,
     sign::ecdsa::EcdsaChannelSigner,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::queue::CommitQueue;
 
@@ -76,8 +74,7 @@ impl MissedEvents {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<ChannelEvents>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

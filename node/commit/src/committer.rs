@@ -23,7 +23,7 @@ use std::{
     collections::{HashMap, HashSet},
     iter, mem,
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -42,6 +42,7 @@ use lightning::{
     sign::{EntropySource, ecdsa::EcdsaChannelSigner},
     util::logger::Logger,
 };
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 use tracing::{Instrument, Span};
 
@@ -162,7 +163,7 @@ impl<M: Machine> Committer<M> {
             // A record of a channel that the manager still has is harmless.
             batch.kv.append(&mut self.queue.pending().closes);
         }
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recorded = self.recorded.lock();
         for tx in taken.packages.iter().flatten() {
             let txid = tx.compute_txid();
             if recorded.insert(txid) {
@@ -189,7 +190,7 @@ impl<M: Machine> Committer<M> {
     /// The write that replaces the stored facts, if they have changed since the last batch.
     fn changed_facts(&self, asks: &[Ask]) -> Option<KvWrite> {
         let facts = self.machine.facts(asks);
-        let mut stored = self.facts.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut stored = self.facts.lock();
         if stored.as_ref() == Some(&facts) {
             return None;
         }
@@ -214,8 +215,7 @@ impl<M: Machine> Committer<M> {
     }
 
     fn buffer(&self) -> MutexGuard<'_, Vec<u8>> {
-        // Each change is a single assignment.
-        self.buffer.lock().unwrap_or_else(PoisonError::into_inner)
+        self.buffer.lock()
     }
 
     /// Fetches the signer's answers that LDK will need when it hears of these updates. Blocks while the signer is

@@ -3,14 +3,12 @@
 //! After we claim an HTLC, the peer first revokes its commitment with that HTLC, and then signs one for us without it. LDK
 //! stops listing the HTLC at the first step. But until the second, our own force-close would still let the payer time it out.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use holdfast_encoding::Commitments;
 use holdfast_signer_client::{Ask, NewCommitment};
 use lightning::{chain::channelmonitor::ChannelMonitor, ln::types::ChannelId, sign::ecdsa::EcdsaChannelSigner};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{checkpoints::is_open, encode::encode_monitor};
 
@@ -55,8 +53,7 @@ impl IncomingHtlcs {
     }
 
     fn channels(&self) -> MutexGuard<'_, HashMap<ChannelId, Newest>> {
-        // Each change is a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,14 +1,11 @@
 //! LDK's key-value store on top of the commit queue. Its small records are committed together with whatever else is
 //! waiting.
 
-use std::{
-    collections::BTreeMap,
-    ops::Bound,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 
 use holdfast_model::{KvKey, KvWrite};
 use lightning::{io, util::persist::KVStoreSync};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::queue::CommitQueue;
 
@@ -103,8 +100,7 @@ impl BufferedKv {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<KvKey, Vec<u8>>> {
-        // Each change is a single insert or remove.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 }
 

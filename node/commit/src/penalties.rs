@@ -6,10 +6,7 @@
 //! A new low is committed no later than the monitor update that has the commitment, and so before our signature leaves (P2).
 //! It needs no commit of its own. Commitments that version 0.9 or an earlier one has signed are not counted.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use holdfast_model::{KvKey, KvWrite};
 use lightning::{
@@ -19,6 +16,7 @@ use lightning::{
     },
     types::features::ChannelTypeFeatures,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::stored;
 
@@ -68,8 +66,7 @@ impl LeastPenalties {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ChannelId, u64>> {
-        // Each change is a single insert or remove.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -1,11 +1,7 @@
 //! LDK's monitor persistence: encodes each write under LDK's locks, pushes it onto the commit queue, and returns "in
 //! progress".
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-    time::Instant,
-};
+use std::{collections::HashMap, sync::Arc, time::Instant};
 
 use bitcoin::block::Header;
 use holdfast_encoding::{
@@ -24,6 +20,7 @@ use lightning::{
     sign::ecdsa::EcdsaChannelSigner,
     util::persist::MonitorName,
 };
+use parking_lot::Mutex;
 
 use super::{
     checkpoints::{self, is_open},
@@ -104,12 +101,12 @@ impl BufferedPersister {
     /// Registers a monitor that was stored at block `height`, and has been brought to the tip. If it has missed its turn
     /// while no leader ran, it takes it now: standbys keep only so many blocks.
     pub fn loaded<S: EcdsaChannelSigner>(&self, monitor: &ChannelMonitor<S>, stored: Stored, height: u32) {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), stored);
+        self.stored.lock().insert(monitor.channel_id(), stored);
         self.note_funding(monitor);
         // The takeover may lie between two of LDK's requests, so it must not cover the next one.
         let forget_turn = || {
             let turn = Turn { height: 0, update_id: monitor.get_latest_update_id() };
-            self.turns.lock().unwrap_or_else(PoisonError::into_inner).insert(monitor.channel_id(), turn);
+            self.turns.lock().insert(monitor.channel_id(), turn);
         };
         forget_turn();
         if monitor.current_best_block().height >= height + self.schedule.blocks {
@@ -124,8 +121,8 @@ impl BufferedPersister {
 
     /// Keeps the monitor's row, but has no later leader load it.
     pub fn archive(&self, channel_id: ChannelId) {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
-        self.turns.lock().unwrap_or_else(PoisonError::into_inner).remove(&channel_id);
+        self.stored.lock().remove(&channel_id);
+        self.turns.lock().remove(&channel_id);
         self.queue.incoming.forget(channel_id);
         for write in self.queue.close_records().forget(channel_id) {
             self.queue.kv(write);
@@ -164,7 +161,7 @@ impl BufferedPersister {
         let takes_checkpoints = bytes.len() >= self.schedule.large_bytes && is_open(monitor) && is_confirmed();
         let open_at = takes_checkpoints.then(|| monitor.current_best_block().height);
         let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at };
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
+        self.stored.lock().insert(channel_id, stored);
         MonitorWrite::Full { key: MonitorKey(channel_id.0), update_id: monitor.get_latest_update_id(), bytes }
     }
 
@@ -180,7 +177,7 @@ impl BufferedPersister {
         let bytes = encode_monitor(monitor, self.stored(&channel_id).whole_bytes);
         // The store may drop the snapshot, so no checkpoint can rely on it.
         let stored = Stored { whole_bytes: bytes.len(), updates: 0, open_at: None };
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).insert(channel_id, stored);
+        self.stored.lock().insert(channel_id, stored);
         let is_large = self.is_large(stored);
         let fold = Box::new(move |_| {
             let monitor = bytes.clone();
@@ -196,7 +193,7 @@ impl BufferedPersister {
     }
 
     fn stored(&self, channel_id: &ChannelId) -> Stored {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).get(channel_id).copied().unwrap_or_default()
+        self.stored.lock().get(channel_id).copied().unwrap_or_default()
     }
 
     /// Whether the store's copy of a monitor can be written in full in its place.
@@ -206,7 +203,7 @@ impl BufferedPersister {
 
     /// Has the store [`fold`] a monitor after the next commit. All updates up to `update_id` must have been pushed.
     fn compact(&self, channel_id: ChannelId, update_id: u64, checkpoint: Option<(Header, u32)>) {
-        self.stored.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| {
+        self.stored.lock().entry(channel_id).and_modify(|stored| {
             stored.updates = 0;
             stored.open_at = stored.open_at.map(|old| checkpoint.map_or(old, |(_, height)| height));
         });
@@ -214,7 +211,7 @@ impl BufferedPersister {
         let large_bytes = self.schedule.large_bytes;
         let fold = Box::new(move |monitor: LoadedMonitor| {
             let result = fold(monitor, update_id, checkpoint).map(trim);
-            all.lock().unwrap_or_else(PoisonError::into_inner).entry(channel_id).and_modify(|stored| match &result {
+            all.lock().entry(channel_id).and_modify(|stored| match &result {
                 Some(result) => stored.whole_bytes = result.monitor.len().max(large_bytes),
                 // LDK's own monitor is written next time.
                 None => stored.open_at = None,
@@ -233,7 +230,7 @@ impl BufferedPersister {
         // LDK goes on asking for four weeks after a channel's last claim.
         let is_resting = !is_open && self.is_large(stored) && !monitor.has_pending_claims();
         let now = Turn { height: block.height, update_id };
-        let mut turns = self.turns.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut turns = self.turns.lock();
         let last = turns.get(&channel_id);
         if (is_open || is_resting) && last.is_some_and(|last| last.covers(&now, self.schedule.blocks)) {
             return;
@@ -288,11 +285,11 @@ impl<S: EcdsaChannelSigner> Persist<S> for BufferedPersister {
         self.queue.pending().updated = true;
         self.queue.pending().updated_at = Some(Instant::now());
         let channel_id = monitor.channel_id();
-        if let Some(turn) = self.turns.lock().unwrap_or_else(PoisonError::into_inner).get_mut(&channel_id) {
+        if let Some(turn) = self.turns.lock().get_mut(&channel_id) {
             turn.update_id = update.update_id;
         }
         let stored = {
-            let mut stored = self.stored.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut stored = self.stored.lock();
             let stored = stored.entry(channel_id).or_default();
             stored.updates += 1;
             *stored
@@ -377,7 +374,7 @@ mod tests {
         let (_, taken) = persister.queue.pending().take();
         assert_eq!(taken.kv.len(), 1);
         let next = Turn { height: height + 1, update_id: monitor.get_latest_update_id() };
-        assert!(!persister.turns.lock().unwrap()[&monitor.channel_id()].covers(&next, schedule.blocks));
+        assert!(!persister.turns.lock()[&monitor.channel_id()].covers(&next, schedule.blocks));
     }
 
     #[test]
@@ -390,7 +387,6 @@ mod tests {
             persister
                 .turns
                 .lock()
-                .unwrap()
                 .values_mut()
                 .for_each(|turn| *turn = Turn { height, update_id: turn.update_id + difference });
             persister.take_turn(&monitor);

@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     mem,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -12,6 +12,7 @@ use futures::FutureExt;
 use holdfast_model::{Effect, KvKey, KvWrite, MonitorWrite, Snapshot, storable};
 use holdfast_signer_client::{Ask, Steps};
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, watch},
     time,
@@ -74,7 +75,7 @@ impl CommitLock<'static> {
     /// For the unit tests of parts that have no commit loop.
     pub fn for_test() -> Self {
         let mutex: &Mutex<()> = Box::leak(Box::new(Mutex::new(())));
-        Self { _guard: mutex.lock().unwrap() }
+        Self { _guard: mutex.lock() }
     }
 }
 
@@ -344,19 +345,16 @@ impl CommitQueue {
     }
 
     pub fn lock_state(&self) -> CommitLock<'_> {
-        // It guards no data of its own, and a panic ends the process anyway.
-        CommitLock { _guard: self.state.lock().unwrap_or_else(PoisonError::into_inner) }
+        CommitLock { _guard: self.state.lock() }
     }
 
     /// Held while messages are completed. Lock it to wait until they have left.
     pub fn lock_leaving(&self) -> MutexGuard<'_, ()> {
-        // It guards no data of its own.
-        self.leaving.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leaving.lock()
     }
 
     pub fn pending(&self) -> MutexGuard<'_, Pending> {
-        // Each change is a single step, so a panic cannot leave it half done.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     /// Releases held messages, and returns whether there were any.
@@ -375,18 +373,18 @@ impl CommitQueue {
     /// signs and sends.
     pub fn follow(&self, commit: &Span) {
         if !commit.is_none() {
-            *self.followed.lock().unwrap_or_else(PoisonError::into_inner) = Some(commit.clone());
+            *self.followed.lock() = Some(commit.clone());
         }
     }
 
     /// The span for handling events and fetching messages.
     pub fn followed(&self) -> Span {
-        self.followed.lock().unwrap_or_else(PoisonError::into_inner).clone().unwrap_or_else(Span::none)
+        self.followed.lock().clone().unwrap_or_else(Span::none)
     }
 
     /// Ends the tracing for `commit`, because everything that waited for it is done.
     pub fn follow_no_more(&self, commit: &Span) {
-        let mut followed = self.followed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut followed = self.followed.lock();
         followed.take_if(|followed| followed.id() == commit.id());
     }
 

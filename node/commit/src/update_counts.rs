@@ -1,14 +1,12 @@
 //! Follows the number of our newest durable commitment in each channel. LDK keeps it private, and reading it from the
 //! encoded manager for each request would stall all channels.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use holdfast_encoding::{EncodedChannel, FIRST_COMMITMENT};
 use holdfast_signer_client::Ask;
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 
 #[derive(Default)]
 pub struct UpdateCounts(Mutex<HashMap<ChannelId, u64>>);
@@ -33,7 +31,6 @@ impl UpdateCounts {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<ChannelId, u64>> {
-        // They are only figures.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

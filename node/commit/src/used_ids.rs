@@ -4,12 +4,10 @@
 //! other monitors still name an archived channel in their claims, and each start would repeat those in the new channel, and
 //! panic.
 
-use std::{
-    collections::HashSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashSet;
 
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// An id is added with its monitor, and never removed. So there is no moment at which an archived one looks free.
 #[derive(Default)]
@@ -25,7 +23,6 @@ impl UsedIds {
     }
 
     fn ids(&self) -> MutexGuard<'_, HashSet<ChannelId>> {
-        // The set only grows.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

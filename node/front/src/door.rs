@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     net::IpAddr,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use holdfast_ops::{
     strangers::{Tally, costliest, origin},
     token_bucket::{Bucket, Rate},
 };
+use parking_lot::{Mutex, MutexGuard};
 use prometheus_client::metrics::counter::Counter;
 use tokio_util::sync::CancellationToken;
 
@@ -123,8 +124,7 @@ impl Door {
     }
 
     fn inside(&self) -> MutexGuard<'_, Inside> {
-        // Nothing panics in the middle of a change.
-        self.inside.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inside.lock()
     }
 }
 

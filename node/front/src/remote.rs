@@ -1,9 +1,6 @@
 //! The link to a replica on another machine: gRPC over mutual TLS.
 
-use std::{
-    sync::{Arc, Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{sync::Arc, time::SystemTime};
 
 use holdfast_net::{HostPort, Instance};
 use holdfast_ops::outage::Outage;
@@ -13,6 +10,7 @@ use holdfast_proto::{
     tls::{self, ConnectError, Credentials},
 };
 use holdfast_wire::link::{CALL_WINDOW, CONNECTION_WINDOW, Call, INSTANCE, Link, MAX_CALL_MESSAGE, Timeout, pump};
+use parking_lot::Mutex;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming, transport::Channel};
 
@@ -64,8 +62,7 @@ impl Remote {
         F: Future<Output = Result<Response<Streaming<A>>, Status>> + Send + 'static,
     {
         let (ours, Call { sender, receiver }) = Call::pair();
-        let client =
-            self.client.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert_with(|| self.connect()).clone();
+        let client = self.client.lock().get_or_insert_with(|| self.connect()).clone();
         let mut request = Request::new(receiver.into());
         if let Some(instance) = self.instance.as_ref().and_then(|instance| instance.as_str().parse().ok()) {
             request.metadata_mut().insert(INSTANCE, instance);
@@ -102,7 +99,7 @@ impl Remote {
 impl Link for Remote {
     fn follow(&self) -> Call<v1::FollowRequest, v1::FollowResponse> {
         // Use a new connection, so that this call does not wait behind those that are still failing on the old one.
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.client.lock() = None;
         self.call(true, |mut hub, requests| async move { hub.follow(requests).await })
     }
 

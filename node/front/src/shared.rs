@@ -1,13 +1,14 @@
 //! State shared by all tasks of a front.
 
 use std::{
-    sync::{Mutex, OnceLock, PoisonError},
+    sync::OnceLock,
     time::{Duration, Instant},
 };
 
 use holdfast_input::config::Fingerprints;
 use holdfast_net::Outbound;
 use holdfast_ops::token_bucket::{Bucket, Rate};
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
 use crate::{gossip::Graph, leader::Leaders, metrics::Metrics};
@@ -50,6 +51,6 @@ impl Shared {
 
     /// How long a stranger's message must wait before it goes to the leader.
     pub fn strangers_turn(&self) -> Duration {
-        self.strangers.lock().unwrap_or_else(PoisonError::into_inner).borrow(1, OF_STRANGERS, Instant::now())
+        self.strangers.lock().borrow(1, OF_STRANGERS, Instant::now())
     }
 }

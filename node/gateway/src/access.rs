@@ -3,7 +3,7 @@
 use std::{
     collections::{HashMap, HashSet},
     path::Path,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -14,6 +14,7 @@ use holdfast_ops::{
 };
 use holdfast_proto::roles::OperatorRole;
 use hyper::{HeaderMap, header::AUTHORIZATION};
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, watch},
     task::spawn_blocking,
@@ -245,15 +246,14 @@ impl Access {
     /// Returns the ids of the macaroons that have an open call.
     fn busy(&self) -> HashSet<String> {
         let most = self.limits.open_calls.get() as usize;
-        let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let used = self.used.lock();
         used.iter().filter(|(_, (_, open))| open.available_permits() < most).map(|(id, _)| id.clone()).collect()
     }
 
     fn count(&self, id: &str) -> Result<OwnedSemaphorePermit, Status> {
         let Limits { calls_per_second, open_calls, .. } = self.limits;
         let (rate, now) = (Rate::per_second(calls_per_second.get()), Instant::now());
-        // Each change is a single step.
-        let mut used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = self.used.lock();
         let unused = || (Bucket::full(rate, now), Arc::new(Semaphore::new(open_calls.get() as usize)));
         let (bucket, open) = used.entry(id.to_owned()).or_insert_with(unused);
         if !bucket.take(rate, now) {

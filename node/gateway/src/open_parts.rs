@@ -3,7 +3,9 @@
 //! Of the orders for one hash, the signers count only the largest. So each part's order covers the others that are open
 //! at this gateway. It cannot cover those of other gateways, because only a replica knows them, and it could lie.
 
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
+
+use parking_lot::Mutex;
 
 use crate::token::Token;
 
@@ -32,8 +34,7 @@ impl OpenParts {
         delivered_msat: u64,
         total_msat: u64,
     ) -> Option<Arc<OpenPart>> {
-        // Each change is a single step.
-        let mut open = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.0.lock();
         open.retain(|part| part.strong_count() > 0);
         let others = || open.iter().filter_map(Weak::upgrade).filter(|part| part.hash == hash);
         if others().fold(delivered_msat, |sum, part| sum.saturating_add(part.delivered_msat))

@@ -2,12 +2,7 @@
 //!
 //! Work comes in short pieces, which run one at a time. Tokens take turns, so one that floods mostly delays itself.
 
-use std::{
-    collections::HashMap,
-    pin::pin,
-    sync::{Arc, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, pin::pin, sync::Arc, time::Duration};
 
 use holdfast_proto::roles::OperatorRole;
 use tokio::{
@@ -78,7 +73,7 @@ type Account = [(Rate, Instant); 2];
 pub struct Share {
     account: Arc<Mutex<Account>>,
     /// By token id. Strangers cannot make ids.
-    queues: std::sync::Mutex<HashMap<String, Queue>>,
+    queues: parking_lot::Mutex<HashMap<String, Queue>>,
 }
 
 impl Share {
@@ -91,8 +86,7 @@ impl Share {
         if token.role != OperatorRole::Read {
             return Queue::default();
         }
-        // Each change is a single insert.
-        let mut queues = self.queues.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queues = self.queues.lock();
         queues.entry(token.id.clone()).or_insert_with(|| self.new_queue()).clone()
     }
 

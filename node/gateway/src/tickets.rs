@@ -2,7 +2,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak,
+        Arc, OnceLock, Weak,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::{Duration, Instant},
@@ -10,6 +10,7 @@ use std::{
 
 use holdfast_client::v1;
 use holdfast_proto::rule::Rule;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// Readers wait this long for the body of a request. Their denial stops a slower one.
@@ -82,8 +83,7 @@ impl Tickets {
     }
 
     pub fn open(&self, spending: Spending) -> MutexGuard<'_, Vec<Weak<Ticket>>> {
-        // Each change is a single step.
-        let mut open = self.open[spending as usize].lock().unwrap_or_else(PoisonError::into_inner);
+        let mut open = self.open[spending as usize].lock();
         open.retain(|ticket| still_open(ticket).is_some());
         open
     }

@@ -7,7 +7,7 @@
 use std::{
     collections::{HashMap, HashSet, VecDeque},
     io,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use bitcoin::{BlockHash, OutPoint, ScriptBuf, TxOut, Txid};
 use futures::future::BoxFuture;
 use holdfast_chain::Bitcoind;
 use holdfast_ops::token_bucket::{Bucket, Rate};
+use parking_lot::Mutex;
 use tokio::{
     sync::{OnceCell, mpsc, oneshot},
     time::{sleep, timeout},
@@ -81,7 +82,7 @@ impl FundingOutputs {
                     self.in_batch(announced).await
                 }));
             }
-            let may_list = || self.lists.lock().unwrap_or_else(PoisonError::into_inner).take(LISTS, Instant::now());
+            let may_list = || self.lists.lock().take(LISTS, Instant::now());
             if height >= bitcoind.oldest_block()
                 && (self.blocks.has(height) || may_list())
                 && let Ok(found) = self.blocks.look_up(&announced).await
@@ -129,7 +130,7 @@ struct Listed {
 
 impl Blocks {
     fn has(&self, height: u32) -> bool {
-        self.recent.lock().unwrap_or_else(PoisonError::into_inner).iter().any(|listed| listed.height == height)
+        self.recent.lock().iter().any(|listed| listed.height == height)
     }
 
     async fn look_up(&self, announced: &Announced) -> io::Result<Option<TxOut>> {
@@ -143,7 +144,7 @@ impl Blocks {
     }
 
     fn place_for(&self, height: u32, hash: BlockHash) -> Listed {
-        let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut recent = self.recent.lock();
         let known = recent.iter().position(|other| other.hash == hash).and_then(|index| recent.remove(index));
         let listed = known.unwrap_or_else(|| Listed { height, hash, txids: Arc::default() });
         recent.truncate(KEPT_BLOCKS - 1);

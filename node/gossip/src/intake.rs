@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     mem,
     pin::pin,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -30,6 +30,7 @@ use lightning::{
         utxo::{UtxoLookup, UtxoLookupError, UtxoResult},
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Notify, broadcast, mpsc},
     task::{block_in_place, yield_now},
@@ -114,7 +115,7 @@ impl Intake {
     /// Runs a change of the graph, or a walk through all of it. Otherwise the change would wait for the walk at LDK's
     /// lock, and payments would queue behind the change. Blocks.
     pub fn exclusively<T>(&self, work: impl FnOnce() -> T) -> T {
-        let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
+        let _turn = self.turn.lock();
         work()
     }
 
@@ -305,13 +306,11 @@ impl Intake {
     }
 
     fn postponed(&self) -> MutexGuard<'_, Postponed> {
-        // A panic ends the process.
-        self.postponed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.postponed.lock()
     }
 
     fn own(&self) -> MutexGuard<'_, BTreeMap<Subject, (Gossip, Instant)>> {
-        // Each change is a single call.
-        self.own.lock().unwrap_or_else(PoisonError::into_inner)
+        self.own.lock()
     }
 }
 
@@ -348,8 +347,7 @@ impl holdfast_hub::Graph for Intake {
 }
 
 fn lock(closed: &Mutex<BTreeMap<u64, u32>>) -> MutexGuard<'_, BTreeMap<u64, u32>> {
-    // Each change is a single call.
-    closed.lock().unwrap_or_else(PoisonError::into_inner)
+    closed.lock()
 }
 
 /// The graph's signed message about a subject.

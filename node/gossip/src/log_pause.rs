@@ -1,9 +1,8 @@
 //! Spaces out a log line that anybody can cause with a message.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const PAUSE: Duration = Duration::from_secs(10);
 
@@ -14,8 +13,7 @@ pub struct LogPause(Mutex<Option<Instant>>);
 impl LogPause {
     /// Whether to log the line now. If so, the next pause begins.
     pub fn is_due(&self) -> bool {
-        // Each change is a single assignment.
-        let mut logged = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.0.lock();
         let is_due = logged.is_none_or(|at| at.elapsed() >= PAUSE);
         if is_due {
             *logged = Some(Instant::now());

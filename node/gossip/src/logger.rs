@@ -4,11 +4,12 @@ use std::{
     cell::Cell,
     collections::HashMap,
     hash::{BuildHasher, RandomState},
-    sync::{LazyLock, Mutex, PoisonError},
+    sync::LazyLock,
     time::{Duration, Instant},
 };
 
 use lightning::util::logger::{Level, Logger, Record};
+use parking_lot::Mutex;
 
 /// Forwards LDK's records to `tracing`, under the target `ldk`. LDK logs several info lines for each payment, so these
 /// become debug output: the node itself logs what operators need. LDK also repeats some warnings, for example with
@@ -61,7 +62,7 @@ impl Logger for TracingLogger {
             LAST_ERROR.set(Some(about + &text));
         }
         let line = (record.module_path, record.line, channel(), peer(), text);
-        let say = SAID.lock().unwrap_or_else(PoisonError::into_inner).again(&line, Instant::now());
+        let say = SAID.lock().again(&line, Instant::now());
         match (say, level) {
             (None, _) => emit!(DEBUG, None::<u64>),
             (Some(repeats), Level::Error) => emit!(ERROR, repeats),

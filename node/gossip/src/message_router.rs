@@ -10,7 +10,7 @@
 use std::{
     cell::Cell,
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::secp256k1::{PublicKey, Secp256k1, Signing, Verification};
@@ -25,6 +25,7 @@ use lightning::{
     routing::gossip::{NodeId, NodeInfo},
     sign::ReceiveAuthKey,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     log_pause::LogPause,
@@ -132,8 +133,7 @@ impl ReachableRouter {
     }
 
     fn channels(&self) -> MutexGuard<'_, OurChannels> {
-        // Each change is a single assignment.
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 
     /// A router for one offer or refund.

@@ -6,7 +6,6 @@
 use std::{
     cell::RefCell,
     collections::{HashMap, VecDeque},
-    sync::{Mutex, PoisonError},
 };
 
 use bitcoin::secp256k1::schnorr::Signature;
@@ -17,6 +16,7 @@ use lightning::{
         offers::{OffersMessage, OffersMessageHandler},
     },
 };
+use parking_lot::Mutex;
 
 /// How many requests are remembered in each direction. The repeat of a forgotten one takes the first way again.
 const REMEMBERED: usize = 1024;
@@ -98,8 +98,7 @@ struct Requests(Mutex<VecDeque<Signature>>);
 impl Requests {
     /// Notes a request, and returns how often it was seen before.
     fn count(&self, request: Signature) -> usize {
-        // A half-finished change only miscounts.
-        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.0.lock();
         let before = latest.iter().filter(|seen| **seen == request).count();
         latest.truncate(REMEMBERED - 1);
         latest.push_front(request);

@@ -8,7 +8,6 @@
 use std::{
     collections::{HashMap, HashSet},
     mem::take,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use lightning::{
@@ -16,6 +15,7 @@ use lightning::{
     ln::channelmanager::{PaymentId, RecentPaymentDetails},
     onion_message::{messenger::MessageSendInstructions, offers::OffersMessage},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 type Message = (OffersMessage, MessageSendInstructions);
 
@@ -76,7 +76,6 @@ impl OpenRequests {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A half-finished change only loses a repeat.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -8,7 +8,7 @@
 use std::{
     cell::RefCell,
     collections::{BTreeSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock},
+    sync::Arc,
     time::Duration,
 };
 
@@ -31,6 +31,7 @@ use lightning::{
     },
     util::ser::{Readable, Writeable},
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::{log_pause::LogPause, payment_paths::hops_to_us, setbacks::Setbacks};
 use crate::{
@@ -108,20 +109,19 @@ impl PaymentRouter {
 
     /// Whether the node is blocked, or in `routing.avoid_nodes`.
     pub fn avoids(&self, node: &PublicKey) -> bool {
-        self.avoided.read().unwrap_or_else(PoisonError::into_inner).contains(node)
+        self.avoided.read().contains(node)
     }
 
     pub fn set_blocked(&self, node: PublicKey, is_blocked: bool) {
         let is_avoided = is_blocked || self.policy.avoid_nodes.contains(&node);
         self.pathfinder().set_avoided(node.into(), is_avoided);
-        let mut avoided = self.avoided.write().unwrap_or_else(PoisonError::into_inner);
+        let mut avoided = self.avoided.write();
         _ = if is_avoided { avoided.insert(node) } else { avoided.remove(&node) };
     }
 
     /// Do not call LDK while you hold it.
     pub fn pathfinder(&self) -> MutexGuard<'_, Pathfinder> {
-        // It holds only estimates, so a half-finished update does no harm.
-        self.pathfinder.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pathfinder.lock()
     }
 
     /// Copies the graph if the last copy expires `within` this time, so that no payment does that under the commit mutex.

@@ -3,11 +3,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use lightning::routing::{gossip::NodeId, router::Path};
+use parking_lot::{Mutex, MutexGuard};
 
 const KEPT_FOR: Duration = Duration::from_secs(60);
 const MOST: usize = 1000;
@@ -42,8 +42,7 @@ impl Setbacks {
     }
 
     fn recent(&self) -> MutexGuard<'_, VecDeque<Setback>> {
-        // It holds only estimates.
-        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.0.lock();
         all.retain(|it| it.at.elapsed() < KEPT_FOR);
         all
     }

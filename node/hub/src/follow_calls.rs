@@ -1,9 +1,8 @@
 //! Whether separate fronts reach this replica, even while it has no hub.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Mutex, MutexGuard};
 
 /// A front repeats a call that has ended four times a second.
 const RECENT: Duration = Duration::from_secs(2);
@@ -25,8 +24,7 @@ impl FollowCalls {
     }
 
     fn state(&self) -> MutexGuard<'_, (usize, Option<Instant>)> {
-        // Each change is a single assignment.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

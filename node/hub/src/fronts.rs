@@ -3,7 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
     },
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -16,6 +16,7 @@ use holdfast_wire::{
     bolt8::{Initiator, Keypair},
     link::Call,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{Semaphore, mpsc, oneshot, watch},
     time::timeout,
@@ -280,8 +281,7 @@ impl Front {
     }
 
     fn dials(&self) -> MutexGuard<'_, HashMap<u64, Dial>> {
-        // Each change is a single insert or remove.
-        self.dials.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dials.lock()
     }
 }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError, RwLock,
+        Arc,
         atomic::{AtomicUsize, Ordering::SeqCst},
     },
 };
@@ -14,6 +14,7 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::progress::Duty;
 use holdfast_wire::{bolt8::MAX_MESSAGE, message::encode};
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::{runtime::Handle, sync::Semaphore};
 
 use crate::{
@@ -76,7 +77,7 @@ impl Peers {
         remove(&mut self.connections(), &connection);
         if connection.is_introduced() {
             let leave = move |peers: &Self| {
-                let mut introduced = peers.introduced.write().unwrap_or_else(PoisonError::into_inner);
+                let mut introduced = peers.introduced.write();
                 if remove(&mut introduced, &connection) {
                     peers.node.disconnected(connection.peer.node_id);
                 }
@@ -87,7 +88,7 @@ impl Peers {
 
     /// Tells LDK that all peers are gone. Their connections must have ended. Blocks.
     pub fn remove_all(&self) {
-        let mut introduced = self.introduced.write().unwrap_or_else(PoisonError::into_inner);
+        let mut introduced = self.introduced.write();
         introduced.drain().for_each(|(peer, _)| self.node.disconnected(peer));
     }
 
@@ -98,7 +99,7 @@ impl Peers {
         let is_quiet = connection.is_introduced() && !messages.is_empty() && messages.iter().all(has_no_answer);
         let deliver = move |peers: &Self| {
             peers.introduce(&from);
-            let introduced = peers.introduced.read().unwrap_or_else(PoisonError::into_inner);
+            let introduced = peers.introduced.read();
             peers.node.foresee(from.peer.node_id, &messages);
             messages.into_iter().take_while(|_| from.is_open()).for_each(|message| peers.receive(&from, message));
             drop(introduced);
@@ -128,12 +129,12 @@ impl Peers {
     }
 
     fn introduce(&self, connection: &Arc<Connection>) {
-        if contains(&self.introduced.read().unwrap_or_else(PoisonError::into_inner), connection) {
+        if contains(&self.introduced.read(), connection) {
             return;
         }
         // Set before we check that the connection is open, so that `remove` cannot miss it.
         connection.introduced.store(true, SeqCst);
-        let mut introduced = self.introduced.write().unwrap_or_else(PoisonError::into_inner);
+        let mut introduced = self.introduced.write();
         if !connection.is_open() || contains(&introduced, connection) {
             return;
         }
@@ -186,7 +187,7 @@ impl Peers {
     }
 
     fn flush_once(&self) {
-        let introduced = self.introduced.read().unwrap_or_else(PoisonError::into_inner);
+        let introduced = self.introduced.read();
         let mut all: Vec<_> = self.node.outgoing().into_iter().map(Outgoing::from).collect();
         all.dedup_by(|next, first| first.absorb(next));
         for outgoing in all {
@@ -212,8 +213,7 @@ impl Peers {
     }
 
     fn connections(&self) -> MutexGuard<'_, ByPeer> {
-        // Each change is a single insert or remove.
-        self.connections.lock().unwrap_or_else(PoisonError::into_inner)
+        self.connections.lock()
     }
 }
 

@@ -1,12 +1,10 @@
 //! Peers that have lost their connection because of its front. The node dials them at once, and forwards wait for them.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::token_bucket::{Bucket, Rate};
+use parking_lot::Mutex;
 use tokio::sync::broadcast;
 
 /// How often forwards may wait. Otherwise a front that leaves again and again could stop them for good.
@@ -25,7 +23,7 @@ impl Stranded {
     }
 
     pub fn add(&self, peer: PublicKey, now: Instant) {
-        let (last, bucket) = &mut *self.incidents.lock().unwrap_or_else(PoisonError::into_inner);
+        let (last, bucket) = &mut *self.incidents.lock();
         if last.is_none_or(|last| now >= last + TOGETHER) && bucket.take(INCIDENTS, now) {
             *last = Some(now);
         }
@@ -34,7 +32,7 @@ impl Stranded {
     }
 
     pub fn last_incident(&self) -> Option<Instant> {
-        self.incidents.lock().unwrap_or_else(PoisonError::into_inner).0
+        self.incidents.lock().0
     }
 }
 

@@ -1,9 +1,6 @@
 //! Assembles the parts that send, receive and forward payments.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::Network;
 use holdfast_chain::Bitcoind;
@@ -19,6 +16,7 @@ use holdfast_requests::{
     restore::Restore,
 };
 use holdfast_signer_client::RemoteKeys;
+use parking_lot::Mutex;
 use tokio::task::block_in_place;
 
 use super::{

@@ -6,14 +6,12 @@
 //!
 //! If a clock was ahead, that time must go back. The invoices that exist by then keep the later one.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::{PaymentRow, ReadError, Reader};
 use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
+use parking_lot::{Mutex, MutexGuard};
 
 const NAMESPACE: &str = "invoice-expiry";
 const KEY: &str = "through";
@@ -157,8 +155,7 @@ impl Expiry {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No change can panic halfway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

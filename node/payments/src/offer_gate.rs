@@ -2,10 +2,7 @@
 //!
 //! LDK keeps no list of offers: it answers requests for every offer of ours that has not expired.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
@@ -19,6 +16,7 @@ use lightning::{
         offers::{OffersMessage, OffersMessageHandler},
     },
 };
+use parking_lot::{Mutex, MutexGuard};
 
 const NAMESPACE: &str = "disabled-offers";
 const FEE_LIMITS: &str = "fee-limits";
@@ -74,8 +72,7 @@ impl KnownOffers {
     }
 
     fn disabled(&self) -> MutexGuard<'_, HashMap<[u8; 32], PublicKey>> {
-        // Each change is a single insert.
-        self.disabled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.disabled.lock()
     }
 }
 

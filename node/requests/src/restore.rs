@@ -50,7 +50,7 @@ mod view;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
@@ -61,6 +61,7 @@ use holdfast_proto::{
     signer::v1::{OldCopies, Progress},
 };
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 use self::loss::ACCEPTED_AT;
@@ -189,8 +190,7 @@ impl Restore {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic ends the process.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -1,7 +1,7 @@
 //! Answers operators and the status page from the replica's own state and from the database.
 
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime},
 };
 
@@ -44,14 +44,14 @@ use super::{calls::ApiCalls, chain::each_bitcoind, proofs::Proofs, receipts::Rec
 #[async_trait]
 impl Backend for Replica {
     fn leading(&self) -> Option<Arc<dyn NodeOps>> {
-        let role = self.role.read().unwrap_or_else(PoisonError::into_inner);
+        let role = self.role.read();
         let Role::Leading { term, node, .. } = &*role else { return None };
         Some(Arc::new(ApiCalls(node.clone(), Receipts::new(self, *term), Proofs::new(self, *term))))
     }
 
     fn readiness(&self) -> Result<(), Vec<String>> {
         let bitcoind = self.bitcoind_part(&self.bitcoind.status());
-        let parts = self.health.lock().unwrap_or_else(PoisonError::into_inner).parts(bitcoind);
+        let parts = self.health.lock().parts(bitcoind);
         let mut away: Vec<String> =
             parts.into_iter().filter_map(|part| Some(format!("{}: {}", part.name, part.away?))).collect();
         if self.credentials.has_expired() {
@@ -61,7 +61,7 @@ impl Backend for Replica {
     }
 
     fn watched(&self) -> Watched {
-        let health = self.health.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let health = self.health.lock().clone();
         let chain = self.bitcoind.status();
         let [postgres, signer, bitcoind] = health.parts(self.bitcoind_part(&chain));
         let mut databases = members::postgres(&self.config.postgres.servers, &postgres, health.postgres_servers);
@@ -100,7 +100,7 @@ impl Backend for Replica {
 
     async fn info(&self) -> Result<v1::GetInfoResponse, Error> {
         let (term, paused_by) = {
-            let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let health = self.health.lock();
             (health.term, health.paused_by.clone().unwrap_or_default())
         };
         let mut info = v1::GetInfoResponse {
@@ -113,7 +113,7 @@ impl Backend for Replica {
             paused_by,
             ..Default::default()
         };
-        let leading = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
+        let leading = match &*self.role.read() {
             Role::Leading { term, node, .. } => Some((*term, node.clone())),
             Role::StandingBy => None,
         };
@@ -128,7 +128,7 @@ impl Backend for Replica {
                 info.min_fee_rate_sat_per_kw = count(self.fees.floor());
             }
             None => {
-                let node_id = *self.node_id.lock().unwrap_or_else(PoisonError::into_inner);
+                let node_id = *self.node_id.lock();
                 info.node_id = node_id.map(hex::encode).unwrap_or_default();
             }
         }
@@ -172,16 +172,16 @@ impl Backend for Replica {
         request: v1::ListRevokedTokensRequest,
     ) -> Result<v1::ListRevokedTokensResponse, Error> {
         if let Some(expires) = request.certificate_expire_time.and_then(|time| time.try_into().ok()) {
-            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = self.health.lock();
             health.gateways.hear(holdfast_api::caller(), expires, Instant::now());
         }
         if !request.setting_hashes.is_empty() {
             let name = format!("{}/{}", holdfast_api::caller(), request.host);
-            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = self.health.lock();
             health.gateway_settings.hear(name, request.setting_hashes.into_iter().collect(), Instant::now());
         }
         if !request.expiring_tokens.is_empty() {
-            let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut health = self.health.lock();
             health.macaroons.hear(request.expiring_tokens, Instant::now());
         }
         let list = gateways::revoked_tokens(&*self.reader).await?;

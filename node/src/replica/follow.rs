@@ -3,7 +3,7 @@
 use std::{
     mem,
     panic::{AssertUnwindSafe, catch_unwind},
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -100,6 +100,6 @@ impl Replica {
     }
 
     fn note_copy(&self, problem: Option<String>) {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).copy = Some(problem.map_or(Ok(()), Err));
+        self.health.lock().copy = Some(problem.map_or(Ok(()), Err));
     }
 }

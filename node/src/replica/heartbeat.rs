@@ -6,7 +6,7 @@
 //! *progress*, so that the next leader notices if the database was.
 
 use std::{
-    sync::{Arc, Mutex, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -14,6 +14,7 @@ use holdfast_leader::LightningNode;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{Fatal, Grpc, OneSigner, Transport, v1};
 use holdfast_store::postgres::PgStore;
+use parking_lot::Mutex;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::{AbortOnDrop, RETRY, Replica, end};
@@ -38,14 +39,14 @@ impl Heartbeat {
 
     /// Of two marks, the newer one is greater.
     pub(super) fn keep(&self, mark: &[u8]) {
-        let mut newest = self.mark.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut newest = self.mark.lock();
         if *mark > **newest {
             *newest = mark.to_vec();
         }
     }
 
     fn mark(&self) -> Vec<u8> {
-        self.mark.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.mark.lock().clone()
     }
 
     fn request(&self, progress: Option<v1::Progress>) -> v1::KeepTermRequest {

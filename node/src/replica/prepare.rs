@@ -2,7 +2,7 @@
 
 use std::{
     fmt,
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
 };
 
 use holdfast_gossip::announcement::Announcement;
@@ -48,7 +48,7 @@ impl Replica {
             self.announce_term(term).await;
             self.connect_keys(term, destinations.clone()).await
         };
-        let known = *self.node_id.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.node_id.lock();
         let (keys, (store, loaded, warm)) = match known {
             Some(node_id) => {
                 let (keys, opened) = tokio::join!(signer, self.open_store(term, node_id));

@@ -7,7 +7,7 @@ use std::{
     collections::BTreeMap,
     hash::{BuildHasher, RandomState},
     net::SocketAddr,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -33,12 +33,11 @@ impl Replica {
         let warnings = Outage::default();
         for beat in 0..=u32::MAX {
             let settings = self.config.fingerprints(self.operators.roles().as_ref()).0;
-            let has_failed_rehearsal =
-                self.health.lock().unwrap_or_else(PoisonError::into_inner).failed_rehearsal.is_some();
+            let has_failed_rehearsal = self.health.lock().failed_rehearsal.is_some();
             let own = Presence { name: self.name.clone(), process, beat, address, settings, has_failed_rehearsal };
             // Another loop reports an outage of Postgres.
             if let Ok(rows) = self.reader.exchange_presence(&own).await {
-                self.health.lock().unwrap_or_else(PoisonError::into_inner).processes.note(&own, rows, Instant::now());
+                self.health.lock().processes.note(&own, rows, Instant::now());
             }
             if self.node().is_some()
                 && let Some(standby) = self.failed_standby()
@@ -52,7 +51,7 @@ impl Replica {
 
     /// `None` while this process does not see itself in Postgres.
     pub(super) fn live_processes(&self) -> Option<Live> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).processes.live(Instant::now())
+        self.health.lock().processes.live(Instant::now())
     }
 }
 

@@ -9,7 +9,7 @@ pub mod child;
 use std::{
     env, io,
     process::{Output, Stdio},
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -89,7 +89,7 @@ impl Replica {
                 Outcome::Failed(why) => (Some(why.clone()), (began.elapsed() * REST).max(AFTER_FAILURE)),
                 Outcome::Unknown(_) => (None, AFTER_UNKNOWN),
             };
-            self.health.lock().unwrap_or_else(PoisonError::into_inner).failed_rehearsal = failure;
+            self.health.lock().failed_rehearsal = failure;
             if last.as_ref() != Some(&outcome) {
                 outcome.log();
             }

@@ -1,7 +1,7 @@
 //! Watches the signers, and asks them all at once.
 
 use std::{
-    sync::{Arc, PoisonError, atomic::Ordering},
+    sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -31,12 +31,12 @@ impl Replica {
             // A signer may hear of a pause half a second late, and of its end as well.
             let paused_by = infos.iter().flatten().map(|info| &info.paused_by).find(|by| !by.is_empty()).cloned();
             if let Some(info) = infos.iter().flatten().next() {
-                *self.node_id.lock().unwrap_or_else(PoisonError::into_inner) = info.node_id.as_slice().try_into().ok();
+                *self.node_id.lock() = info.node_id.as_slice().try_into().ok();
                 // While no signer answers, we keep the last answer.
                 self.operators.revoke(infos.iter().flatten().flat_map(|info| info.revoked.clone()).collect());
             }
             let was_paused_by = {
-                let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut health = self.health.lock();
                 for (signer, info) in signers.iter().zip(&infos) {
                     let Some(info) = info else { continue };
                     let custody = Custody { backend: info.custody.clone(), has_node_key: info.identity_in_token };

@@ -1,16 +1,13 @@
 //! Leaves the lead to a standby that reaches a part which the leader does not. Without such a standby, the leader goes on.
 
-use std::{
-    fmt,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{fmt, sync::Arc, time::Duration};
 
 use holdfast_hub::FrontState;
 use holdfast_store::{
     leader::KnownLeader,
     postgres::{PgReader, Reach},
 };
+use parking_lot::Mutex;
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep, timeout},
@@ -92,7 +89,7 @@ impl Replica {
     }
 
     fn signer_trouble(&self) -> Option<String> {
-        self.health.lock().unwrap_or_else(PoisonError::into_inner).signer().away
+        self.health.lock().signer().away
     }
 
     /// A front that calls and is refused counts, because the next leader would refuse it too.
@@ -132,7 +129,7 @@ impl Passes {
     /// Returns the reason to pass the lock on, if there is one.
     fn decide(&self, own: Own, theirs: Reach, now: Instant) -> Option<Lack> {
         let lack = lack(own, theirs)?;
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         if last.is_some_and(|last| now < last + PASS_INTERVAL) {
             return None;
         }

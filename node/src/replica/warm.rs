@@ -2,7 +2,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -110,7 +110,7 @@ impl Replica {
             metrics.register(|registry| registry.register("database_at_risk", help, at_risk.clone()));
         }
         loop {
-            self.health.lock().unwrap_or_else(PoisonError::into_inner).asking_since = Some(Instant::now());
+            self.health.lock().asking_since = Some(Instant::now());
             // Before the first leader, the second question fails.
             let (checked, risk_took) = timed(self.note_risk(&mut risk)).await;
             if let Ok(is_at_risk) = checked {
@@ -149,7 +149,7 @@ impl Replica {
             round += u64::from(checked.is_ok());
             away::tell(&outage, "Postgres", checked.err().map(away::postgres).or_else(|| slow.clone()).as_deref());
             {
-                let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut health = self.health.lock();
                 health.asking_since = None;
                 health.table_locked_since = is_locked.then(|| health.table_locked_since.unwrap_or_else(Instant::now));
                 health.other_replicas.note(others, Instant::now());

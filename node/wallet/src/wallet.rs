@@ -3,7 +3,7 @@
 use std::{
     cell::LazyCell,
     collections::{BTreeSet, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard},
+    sync::Arc,
     time::{SystemTime, UNIX_EPOCH},
 };
 
@@ -15,6 +15,7 @@ use bitcoin::{
 };
 use holdfast_model::{Deposit, KvKey};
 use lightning::chain::{BestBlock, Listen};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     addresses::{
@@ -449,8 +450,7 @@ impl Wallet {
     }
 
     pub(crate) fn lock(&self) -> MutexGuard<'_, Inner> {
-        // A panic ends the process (see the replica), so the lock is never poisoned in practice.
-        self.inner.lock().unwrap_or_else(|e| e.into_inner())
+        self.inner.lock()
     }
 
     /// Reports changed deposits. Call it after [`Wallet::record`], under the same lock.

@@ -1,10 +1,6 @@
 //! Posts requests over HTTP or HTTPS.
 
-use std::{
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use holdfast_input::trust::explain;
@@ -20,6 +16,7 @@ use hyper_util::{
     client::legacy::{Builder, Client, ResponseFuture},
     rt::{TokioExecutor, TokioIo},
 };
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::{net::TcpStream, time::timeout};
 use tower::{BoxError, service_fn, util::BoxCloneSyncService};
@@ -52,7 +49,7 @@ impl Http {
 
     /// Gives later requests new connections. Those in flight continue.
     pub fn forget_connections(&self) {
-        *self.client.lock().unwrap_or_else(PoisonError::into_inner) = self.builder.build(self.connector.clone());
+        *self.client.lock() = self.builder.build(self.connector.clone());
     }
 
     pub fn post(&self, login: HeaderValue, body: Bytes) -> ResponseFuture {
@@ -60,7 +57,7 @@ impl Http {
         (*request.method_mut(), *request.uri_mut()) = (hyper::Method::POST, self.uri.clone());
         request.headers_mut().insert(AUTHORIZATION, login);
         request.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        self.client.lock().unwrap_or_else(PoisonError::into_inner).request(request)
+        self.client.lock().request(request)
     }
 }
 

@@ -1,14 +1,10 @@
 //! Calls from asynchronous tasks, with open connections and repeats.
 
-use std::{
-    net::SocketAddr,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError},
-    time::Duration,
-};
+use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
 
 use holdfast_input::{file, trust::explain};
 use hyper::{StatusCode, body::Bytes, header::HeaderValue};
+use parking_lot::Mutex;
 use rustls::ClientConfig;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -130,7 +126,7 @@ impl Connection {
             };
             match response.status() {
                 StatusCode::UNAUTHORIZED => {
-                    *self.login.lock().unwrap_or_else(PoisonError::into_inner) = None;
+                    *self.login.lock() = None;
                     if is_fresh {
                         return Err(Failure::Away(refused_login(&self.auth)));
                     }
@@ -146,7 +142,7 @@ impl Connection {
 
     /// The `Authorization` header, and whether it was read from its file just now.
     async fn login(&self) -> Result<(HeaderValue, bool), Failure> {
-        let known = self.login.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.login.lock().clone();
         if let Some(login) = known {
             return Ok((login, false));
         }
@@ -155,7 +151,7 @@ impl Connection {
             BitcoindAuth::Password { user, file } => Zeroizing::new(format!("{user}:{}", *read_secret(file).await?)),
         };
         let login = http::login(pair.as_bytes())?;
-        *self.login.lock().unwrap_or_else(PoisonError::into_inner) = Some(login.clone());
+        *self.login.lock() = Some(login.clone());
         Ok((login, true))
     }
 }
@@ -221,7 +217,7 @@ mod tests {
         let url = listener.local_addr().unwrap().to_string().parse().unwrap();
         let endpoint = Endpoint { url, auth: BitcoindAuth::Cookie("unused".into()), ca_file: None };
         let rpc = Rpc::new(&endpoint, None, holdfast_input::trust::tls(false, None).unwrap(), Handle::current());
-        *rpc.0.login.lock().unwrap() = Some(http::login(b"user:password").unwrap());
+        *rpc.0.login.lock() = Some(http::login(b"user:password").unwrap());
         let call = async || assert_eq!(rpc.call::<u32>(Method::GetBlockchainInfo, &[]).await, Ok(7));
         let (_silent, ..) = tokio::join!(answer_once(&listener, 3), call(), call(), call());
 

@@ -12,11 +12,12 @@ use std::{
     fmt::Display,
     io::{self, Write},
     panic::{self, PanicHookInfo},
-    sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     thread,
     time::Duration,
 };
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use prometheus_client::{metrics::counter::Counter, registry::Registry};
 
 const MAX_QUEUED_BYTES: usize = 1 << 20;
@@ -115,11 +116,10 @@ impl Queue {
     }
 
     fn flush(&self, timeout: Duration) {
-        let state = self.state();
+        let mut state = self.state();
         let last = state.last_pushed;
-        let waited = self.written.wait_timeout_while(state, timeout, |it| it.last_written < last && !it.is_stuck);
-        let (mut state, wait) = waited.unwrap_or_else(PoisonError::into_inner);
-        state.is_stuck |= wait.timed_out();
+        self.written.wait_while_for(&mut state, |it| it.last_written < last && !it.is_stuck, timeout);
+        state.is_stuck |= state.last_written < last;
     }
 
     fn keep_writing(&self, mut out: impl Write) {
@@ -149,13 +149,13 @@ impl Queue {
         loop {
             match state.pop() {
                 Some(next) => return next,
-                None => state = self.pushed.wait(state).unwrap_or_else(PoisonError::into_inner),
+                None => self.pushed.wait(&mut state),
             }
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

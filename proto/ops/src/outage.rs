@@ -1,10 +1,9 @@
 //! Reports a lasting failure without flooding the log: when it starts, every half minute while it lasts, and when it
 //! ends.
 
-use std::{
-    sync::{Mutex, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
 
 const AGAIN_AFTER: Duration = Duration::from_secs(30);
 
@@ -35,7 +34,7 @@ impl Outage {
     }
 
     fn failed_at(&self, now: Instant) -> bool {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         state.since.get_or_insert(now);
         let due = state.told.is_none_or(|told| now.duration_since(told) >= AGAIN_AFTER);
         if due {
@@ -46,7 +45,7 @@ impl Outage {
     }
 
     fn over_at(&self, now: Instant) -> Option<Duration> {
-        let mut state = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.0.lock();
         let lasted = state.since.take().map(|since| now.duration_since(since));
         lasted.filter(|_| std::mem::take(&mut state.to_end))
     }

@@ -25,12 +25,13 @@ use std::{
     future::poll_fn,
     pin::pin,
     sync::{
-        LazyLock, Mutex, MutexGuard, PoisonError,
+        LazyLock,
         mpsc::{Receiver, RecvTimeoutError},
     },
     time::{Duration, Instant},
 };
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{runtime::Handle, time::sleep};
 
 use self::duties::{Duties, Kind};
@@ -180,8 +181,7 @@ pub fn is_late() -> bool {
 }
 
 fn duties() -> MutexGuard<'static, Duties> {
-    // No change can panic halfway.
-    DUTIES.lock().unwrap_or_else(PoisonError::into_inner)
+    DUTIES.lock()
 }
 
 #[cfg(test)]

@@ -3,12 +3,13 @@
 use std::future::Future;
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use futures::future::poll_fn;
 use holdfast_ops::connect;
+use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio_postgres::config::SslMode;
@@ -167,7 +168,7 @@ impl Session {
         let driver = tasks.spawn(async move {
             while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
                 if let AsyncMessage::Notification(notification) = &message {
-                    inbox.lock().unwrap_or_else(PoisonError::into_inner).push(notification.payload().to_owned());
+                    inbox.lock().push(notification.payload().to_owned());
                 } else if let AsyncMessage::Notice(notice) = message {
                     // `severity` is in the server's language.
                     if notice.parsed_severity() == Some(Severity::Warning) {
@@ -208,7 +209,7 @@ impl Session {
 
     /// The payloads that have arrived since the last call, on the channels that this session has named in `LISTEN`.
     pub fn take_notifications(&self) -> Vec<String> {
-        std::mem::take(&mut self.notifications.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut self.notifications.lock())
     }
 
     /// Whether the server has sent a warning, perhaps that a commit did not wait for its synchronous standby. A warning arrives

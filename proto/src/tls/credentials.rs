@@ -1,13 +1,9 @@
 //! A program's own certificate and key, and the authority that it trusts.
 
-use std::{
-    fmt,
-    path::Path,
-    sync::{Arc, Mutex, PoisonError, RwLock},
-    time::SystemTime,
-};
+use std::{fmt, path::Path, sync::Arc, time::SystemTime};
 
 use bitcoin::hashes::{Hash, HashEngine, Hmac, HmacEngine, sha256};
+use parking_lot::{Mutex, RwLock};
 use rustls::{
     ClientConfig, Error, ServerConfig,
     client::{ResolvesClientCert, Resumption, danger::ServerCertVerifier},
@@ -136,12 +132,12 @@ impl Credentials {
     /// Reads the files again if they have changed.
     pub(super) fn current(&self) -> Arc<Loaded> {
         if let Some(files) = &self.0.files {
-            let renewed = files.lock().unwrap_or_else(PoisonError::into_inner).renewed(&self.0.identity);
+            let renewed = files.lock().renewed(&self.0.identity);
             if let Some(renewed) = renewed {
-                *self.0.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(renewed);
+                *self.0.current.write() = Arc::new(renewed);
             }
         }
-        Arc::clone(&self.0.current.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.current.read())
     }
 
     pub(super) fn client_config(&self, expect: impl Into<Expect>) -> Arc<ClientConfig> {

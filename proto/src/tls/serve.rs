@@ -5,7 +5,7 @@ use std::{
     io,
     net::IpAddr,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::{Duration, Instant},
 };
@@ -14,6 +14,7 @@ use holdfast_ops::{
     outage::Outage,
     strangers::{Tally, costliest, origin},
 };
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -108,7 +109,7 @@ struct Quotas {
 
 impl Quotas {
     fn take(&self, identity: &Identity) -> Result<OwnedSemaphorePermit, String> {
-        let mut left = self.left.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut left = self.left.lock();
         let quota = left.entry(identity.clone()).or_insert_with(|| Arc::new(Semaphore::new(self.per_identity)));
         let full =
             |_| format!("{identity} has {} connections open: its program must reuse or close them", self.per_identity);
@@ -163,7 +164,7 @@ async fn accept(
                             Ok(Err(why)) => why,
                             Err(_) => "the handshake took too long".into(),
                         };
-                        let mut refusals = refusals.lock().unwrap_or_else(PoisonError::into_inner);
+                        let mut refusals = refusals.lock();
                         refusals.add();
                         match refusals.due(Instant::now()) {
                             Some(count) => tracing::warn!(%address, why, count, "refused connections; this was the last one"),

@@ -7,9 +7,11 @@
 use std::{
     collections::{HashMap, VecDeque},
     hash::Hash,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use crate::session::off_the_workers;
 
@@ -86,7 +88,7 @@ impl<K: Copy + Eq + Hash, V: Clone> Ahead<K, V> {
             loop {
                 match state.slots.get(key)? {
                     Slot::Here(answer) => return Some(answer.clone()),
-                    Slot::Asked => state = self.arrived.wait(state).unwrap_or_else(PoisonError::into_inner),
+                    Slot::Asked => self.arrived.wait(&mut state),
                 }
             }
         })
@@ -95,13 +97,13 @@ impl<K: Copy + Eq + Hash, V: Clone> Ahead<K, V> {
     /// Whether the answer is here, or comes within `patience`.
     pub(crate) fn arrives(&self, key: &K, patience: Duration) -> bool {
         let is_asked = |state: &mut State<K, V>| matches!(state.slots.get(key), Some(Slot::Asked));
-        let waited = self.arrived.wait_timeout_while(self.lock(), patience, is_asked);
-        matches!(waited.unwrap_or_else(PoisonError::into_inner).0.slots.get(key), Some(Slot::Here(_)))
+        let mut state = self.lock();
+        self.arrived.wait_while_for(&mut state, is_asked, patience);
+        matches!(state.slots.get(key), Some(Slot::Here(_)))
     }
 
     fn lock(&self) -> MutexGuard<'_, State<K, V>> {
-        // No change can panic halfway, so a poisoned lock still guards a valid state.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

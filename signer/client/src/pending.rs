@@ -1,12 +1,13 @@
 //! Lets a standby read LDK's monitors before it has a term.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use bitcoin::ScriptBuf;
 use lightning::{
     ln::script::ShutdownScript,
     sign::{EntropySource, SignerProvider},
 };
+use parking_lot::Mutex;
 
 use crate::{
     channel::{Bound, RemoteChannelSigner},
@@ -22,7 +23,7 @@ type Derived = ([u8; 32], Weak<OnceLock<Bound>>);
 impl PendingKeys {
     /// From now on, the channel signers work as if `keys` had derived them.
     pub fn bind(self, keys: &RemoteKeys) {
-        for (keys_id, pending) in self.0.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        for (keys_id, pending) in self.0.into_inner() {
             if let Some(pending) = pending.upgrade() {
                 pending.get_or_init(|| keys.derive_channel_signer(keys_id).bound().clone());
             }
@@ -34,7 +35,7 @@ impl SignerProvider for PendingKeys {
     type EcdsaSigner = RemoteChannelSigner;
 
     fn derive_channel_signer(&self, keys_id: [u8; 32]) -> RemoteChannelSigner {
-        let (bound, mut derived) = (Arc::default(), self.0.lock().unwrap_or_else(PoisonError::into_inner));
+        let (bound, mut derived) = (Arc::default(), self.0.lock());
         // A standby reads each monitor again and again.
         if derived.len() == derived.capacity() {
             derived.retain(|(_, pending)| pending.strong_count() > 0);

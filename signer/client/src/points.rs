@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
 };
 
 use bitcoin::{Txid, secp256k1::PublicKey};
@@ -14,6 +14,7 @@ use holdfast_proto::{
     signer::v1::{step::Call, step_answer::Answer},
 };
 use lightning::{chain::transaction::OutPoint, ln::chan_utils::ChannelPublicKeys};
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::session::stops_node;
 
@@ -110,8 +111,7 @@ impl Known {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        // No change can panic halfway, so a poisoned lock still guards valid contents.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }
 
@@ -171,7 +171,6 @@ impl Channels {
     }
 
     fn lock(&self) -> MutexGuard<'_, Directory> {
-        // No change can panic halfway, so a poisoned lock still guards valid contents.
-        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.lock()
     }
 }

@@ -1,11 +1,9 @@
 //! Remembers signatures of claims. LDK signs a claim again each time it rebroadcasts it.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use bitcoin::{hashes::sha256, secp256k1::ecdsa::Signature};
+use parking_lot::{Mutex, MutexGuard};
 
 /// At this size, we clear the cache.
 const KEPT: usize = 4096;
@@ -29,7 +27,7 @@ impl Signed {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<sha256::Hash, Signature>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

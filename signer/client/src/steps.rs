@@ -22,7 +22,7 @@ mod trimmed;
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
     slice,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Instant,
 };
 
@@ -40,6 +40,7 @@ use lightning::{
     },
     types::payment::PaymentPreimage,
 };
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::forwards::{Cover, Forward};
 use self::{refusals::concerns_content, trimmed::funding_of};
@@ -349,7 +350,7 @@ impl Steps {
         off_the_workers(|| {
             let mut state = self.lock();
             while !state.busy.insert(channel) {
-                state = self.ended.wait(state).unwrap_or_else(PoisonError::into_inner);
+                self.ended.wait(&mut state);
             }
         });
         Turn { steps: self, channels, verified }
@@ -385,8 +386,7 @@ impl Steps {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // Each change is a single insert or remove.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

@@ -48,7 +48,7 @@ mod tests;
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, OnceLock, atomic::AtomicU16},
+    sync::{Arc, OnceLock, atomic::AtomicU16},
     thread::{self, JoinHandle},
     time::Duration,
 };
@@ -63,6 +63,7 @@ use holdfast_signer_rules::{
     old_copy,
     spending::Books,
 };
+use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
 #[cfg(feature = "former-guard")]
@@ -231,7 +232,7 @@ impl Guard {
         let (head, mut found) = (self.memory.head().0, Vec::new());
         for commits in RECENT {
             let turn = (commits > RECENT[0] && !open.is_empty()).then(|| self.searching.try_lock());
-            if open.is_empty() || matches!(turn, Some(Err(_))) {
+            if open.is_empty() || matches!(turn, Some(None)) {
                 break;
             }
             let _queue = turn.is_none().then(|| self.short_search.lock());
@@ -382,7 +383,7 @@ impl Guard {
         self.catch_up()?;
         let head = self.memory.head().0;
         let _turn =
-            self.searching.try_lock().map_err(|_| Error::unavailable("the journal, which is being searched"))?;
+            self.searching.try_lock().ok_or_else(|| Error::unavailable("the journal, which is being searched"))?;
         let excerpt = journal::details(&*self.store, &self.sealer, since_ms, after)?;
         Ok(journal::Excerpt { last: excerpt.last.filter(|last| *last < head), ..excerpt })
     }

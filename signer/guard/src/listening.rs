@@ -7,14 +7,12 @@
 //! A signer waits at most once after its start. The time counts from the first signature that it withholds, because catching
 //! up with the chain can take longer than the whole wait. Nobody can extend it.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use bitcoin::Network;
 use holdfast_proto::absence::{self, LONG_BLOCKS};
 use holdfast_signer_rules::{Refusal, Rule, notes::CURRENT, old_copy::absent_since, progress::Count, spending::Books};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Holds a wait from the signer's start until that has ended, or has proved needless.
 #[derive(Default)]
@@ -101,8 +99,7 @@ impl Listening {
     }
 
     fn wait(&self) -> MutexGuard<'_, Option<Wait>> {
-        // Each change is a single assignment.
-        let mut wait = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut wait = self.0.lock();
         wait.take_if(|wait| wait.first_withheld.is_some_and(|since| since.elapsed() >= wait.longest));
         wait
     }

@@ -6,7 +6,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     mem,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
@@ -14,6 +14,7 @@ use std::{
 use holdfast_ops::progress::{self, BEAT_INTERVAL};
 use holdfast_proto::error::Error;
 use holdfast_signer_rules::{bound::Bound, channel::ChannelState, guard_behind, node::NodeState, term::TermState};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{
     draft::Draft,
@@ -137,19 +138,19 @@ enum Undone {
 
 impl Pending {
     fn set(&self, result: Result<(), Undone>) {
-        *self.result.lock().unwrap_or_else(PoisonError::into_inner) = Some(result);
+        *self.result.lock() = Some(result);
         self.done.notify_all();
     }
 
     /// Returns `None` after the deadline.
     fn wait(&self, deadline: Instant) -> Option<Result<(), Undone>> {
-        let mut result = self.result.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut result = self.result.lock();
         while result.is_none() {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return None;
             }
-            result = self.done.wait_timeout(result, left).unwrap_or_else(PoisonError::into_inner).0;
+            self.done.wait_for(&mut result, left);
         }
         result.clone()
     }
@@ -345,7 +346,7 @@ impl Memory {
         let _queue;
         if !has_turn {
             drop(state);
-            _queue = self.late_readers.lock().unwrap_or_else(PoisonError::into_inner);
+            _queue = self.late_readers.lock();
             state = self.lock();
         }
         read(&mut Draft::new(&state.records, None, (state.clock)()))
@@ -392,18 +393,19 @@ impl Memory {
     /// Gives way to threads with priority, and returns whether they were done in time.
     fn lock_in_turn(&self, patience: Duration) -> (MutexGuard<'_, State>, bool) {
         let must_wait = |_: &mut State| self.priorities().must_wait(thread::current().id(), Instant::now());
-        let (state, waited) =
-            self.turn.wait_timeout_while(self.lock(), patience, must_wait).unwrap_or_else(PoisonError::into_inner);
-        (state, !waited.timed_out())
+        let mut state = self.lock();
+        // After a timeout, the wait does not check its condition again.
+        let is_late = self.turn.wait_while_for(&mut state, must_wait, patience).timed_out() && must_wait(&mut state);
+        (state, !is_late)
     }
 
     pub(super) fn priorities(&self) -> MutexGuard<'_, Priorities> {
-        self.priorities.lock().unwrap_or_else(PoisonError::into_inner)
+        self.priorities.lock()
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
         // A panic in `rules` happens before any change.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -427,7 +429,7 @@ impl Memory {
             // After damage, each poll reads every record.
             let idle = idle.map(|idle| if state.damage.is_some() { 10 * idle } else { idle });
             let left = idle.map_or(Duration::MAX, |idle| idle.saturating_sub(began.elapsed()));
-            state = self.work.wait_timeout(state, left.min(BEAT_INTERVAL)).unwrap_or_else(PoisonError::into_inner).0;
+            self.work.wait_for(&mut state, left.min(BEAT_INTERVAL));
             idled = idle.is_some_and(|idle| began.elapsed() >= idle);
         }
     }
@@ -496,7 +498,7 @@ impl Memory {
             mem::take(&mut group.result).set(Err(Undone::Away(why.to_owned())));
         }
         if !state.ended {
-            state = self.work.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner).0;
+            self.work.wait_for(&mut state, pause);
         }
         !state.ended
     }

@@ -8,13 +8,13 @@ use std::{
     ops::ControlFlow,
     os::unix::fs::DirBuilderExt,
     path::PathBuf,
-    sync::{Mutex, PoisonError},
 };
 
 use holdfast_signer_rules::{
     archive::{Batch, Link, Section},
     spending::Books,
 };
+use parking_lot::Mutex;
 
 use super::{
     Guard,
@@ -46,7 +46,7 @@ impl Guard {
             let sections = draft.channel_ids().into_iter().map(Section::Revoked);
             sections.map(|section| (section, section.newest(draft).unwrap_or_default())).collect()
         });
-        let mut complete = mirror.complete.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut complete = mirror.complete.lock();
         let mut result = Ok(());
         for (section, newest) in sections {
             let copied = match complete.remove(&section) {

@@ -369,7 +369,7 @@ fn during_a_long_search_of_the_journal_others_read_only_its_end() {
     for term in 1..=RECENT[0] + 2 {
         guard.announce(&replica("a"), term).unwrap();
     }
-    let searching = guard.searching.lock().unwrap();
+    let searching = guard.searching.lock();
     assert_eq!(guard.repeats(vec![&old, &recent]), [&recent]);
     drop(searching);
     assert_eq!(guard.repeats(vec![&old, &recent]), [&recent, &old]);

@@ -5,13 +5,9 @@
 //!
 //! The thread that handles signals starts at the first use. So it is confined like the thread that uses the token.
 
-use std::{
-    fs, io, mem,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{fs, io, mem, thread, time::Duration};
 
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use signal_hook::{
     consts::{SIGHUP, SIGINT, SIGQUIT, SIGTERM},
     iterator::Signals,
@@ -57,7 +53,9 @@ pub fn requests() -> io::Result<UnboundedReceiver<&'static str>> {
 
 /// Waits for the writes in progress, and blocks all later ones. The process must end next.
 pub fn prepare_exit() {
-    mem::forget(WRITE_ENDED.wait_timeout_while(lock(), LONGEST_DELAY, |state| state.writes > 0));
+    let mut state = lock();
+    WRITE_ENDED.wait_while_for(&mut state, |state| state.writes > 0, LONGEST_DELAY);
+    mem::forget(state);
 }
 
 fn handle_signals() -> io::Result<MutexGuard<'static, State>> {
@@ -89,5 +87,5 @@ fn is_ignored(signal: i32) -> bool {
 }
 
 fn lock() -> MutexGuard<'static, State> {
-    STATE.lock().unwrap_or_else(PoisonError::into_inner)
+    STATE.lock()
 }

@@ -1,15 +1,13 @@
 //! Recognises the wallet's scripts without their derivation paths.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use bitcoin::{
     CompressedPublicKey, Script, WPubkeyHash,
     bip32::{ChildNumber, Xpub},
     hashes::Hash,
 };
+use parking_lot::Mutex;
 
 use super::secp::secp;
 
@@ -60,8 +58,7 @@ impl OwnScripts {
             return false;
         }
         let Ok(wanted) = WPubkeyHash::from_slice(&script.as_bytes()[2..]) else { return false };
-        // A poisoned lock is safe to use: each step inserts the hashes before it raises the index.
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         while !known.indexes.contains_key(&wanted) && known.next < end {
             let child = ChildNumber::Normal { index: known.next };
             known.indexes.extend(self.branches.iter().filter_map(|branch| {

@@ -6,13 +6,14 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
 
 use holdfast_proto::durable;
 use holdfast_signer::service::SignerCore;
+use parking_lot::Mutex;
 
 use super::failure::{Exit, Failure};
 
@@ -61,7 +62,7 @@ impl MarkFile {
 
     /// Writes the newest mark, unless the file has it.
     pub fn write(&self, core: &SignerCore) -> io::Result<()> {
-        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = self.written.lock();
         let mark = match core.mark().map_err(io::Error::other)? {
             Some(mark) if mark != *written => mark,
             _ => return Ok(()),

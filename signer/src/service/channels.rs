@@ -1,13 +1,11 @@
 //! A cache of channels, with their derived public keys and the parsed parameters of their funding outputs.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, PoisonError, RwLock},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::{hashes::Hash, secp256k1::PublicKey};
 use holdfast_proto::error::Error;
 use lightning::{chain::transaction::OutPoint, ln::chan_utils::ChannelTransactionParameters};
+use parking_lot::RwLock;
 
 use crate::{
     keys::{ChannelKeys, NodeKeys},
@@ -28,11 +26,11 @@ pub(super) struct Channel {
 
 impl Channels {
     pub(super) fn get(&self, keys: &NodeKeys, keys_id: &[u8; 32]) -> Arc<Channel> {
-        if let Some(channel) = self.0.read().unwrap_or_else(PoisonError::into_inner).get(keys_id) {
+        if let Some(channel) = self.0.read().get(keys_id) {
             return Arc::clone(channel);
         }
         let channel = Arc::new(Channel { keys: keys.channel(keys_id), parameters: RwLock::default() });
-        let mut channels = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut channels = self.0.write();
         if channels.len() >= MOST {
             return channel;
         }
@@ -42,7 +40,7 @@ impl Channels {
 
 impl Channel {
     pub(super) fn parameters(&self, funding: &OutPoint) -> Option<Arc<ChannelTransactionParameters>> {
-        let kept = self.parameters.read().unwrap_or_else(PoisonError::into_inner);
+        let kept = self.parameters.read();
         kept.iter().find(|parameters| parameters.funding_outpoint.as_ref() == Some(funding)).cloned()
     }
 
@@ -59,7 +57,7 @@ impl Channel {
     }
 
     pub(super) fn keep(&self, parameters: Arc<ChannelTransactionParameters>) {
-        let mut kept = self.parameters.write().unwrap_or_else(PoisonError::into_inner);
+        let mut kept = self.parameters.write();
         if !kept.contains(&parameters) {
             kept.push(parameters);
         }

@@ -4,7 +4,7 @@
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
 };
 
@@ -14,6 +14,7 @@ use holdfast_proto::{
     signers::LARGEST_REQUEST,
     tls::PeerIdentity,
 };
+use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tonic::{
     Status,
@@ -66,7 +67,7 @@ impl Places {
     /// Hold the permits until the call is answered or given up.
     fn take(&self, caller: &Identity, size: Size) -> Result<Vec<OwnedSemaphorePermit>, Error> {
         let of_caller = {
-            let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut all = self.0.lock();
             all.entry(caller.clone())
                 .or_insert_with(|| [CALLS, LARGE_CALLS].map(|places| Arc::new(Semaphore::new(places))))
                 .clone()

@@ -3,7 +3,7 @@
 use std::{
     fs,
     path::Path,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -65,7 +65,7 @@ impl SignerCore {
         let memory = memory::resident_bytes().zip(memory::limit_bytes());
         let records = Some((self.guard.look(|draft| memory_limit::used_percent(draft)), 100));
 
-        let mut growth = self.growth.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut growth = self.growth.lock();
         let before = growth.save();
         growth.disk.note(disk, now);
         growth.memory.note(memory, now);
@@ -82,7 +82,7 @@ impl SignerCore {
     }
 
     pub(super) fn growth(&self) -> v1::Growth {
-        let growth = self.growth.lock().unwrap_or_else(PoisonError::into_inner);
+        let growth = self.growth.lock();
         v1::Growth {
             disk_bytes: growth.disk.last,
             memory_bytes: growth.memory.last,

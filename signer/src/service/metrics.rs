@@ -4,13 +4,14 @@ use std::{
     collections::BTreeMap,
     fmt,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::{Duration, Instant, SystemTime},
 };
 
 use holdfast_proto::signer::v1;
+use parking_lot::Mutex;
 use prometheus_client::{
     encoding::{EncodeLabelSet, text::encode},
     metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram, info::Info},
@@ -117,11 +118,11 @@ impl Up {
     const LASTS: Duration = Duration::from_secs(300);
 
     pub(super) fn set(&self, outcome: Result<(), String>, now: Instant) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(outcome.map(|()| now + Self::LASTS));
+        *self.last.lock() = Some(outcome.map(|()| now + Self::LASTS));
     }
 
     pub(super) fn problem(&self, now: Instant) -> Option<String> {
-        match &*self.last.lock().unwrap_or_else(PoisonError::into_inner) {
+        match &*self.last.lock() {
             None => Some("it has not finished its first round".into()),
             Some(Ok(until)) => (*until <= now).then(|| "it has finished no round for five minutes".into()),
             Some(Err(why)) => Some(why.clone()),

@@ -1,10 +1,8 @@
 //! The result of the last self-test, and whether another is due.
 
-use std::{
-    mem,
-    sync::{Mutex, PoisonError},
-};
+use std::mem;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 #[derive(Default)]
@@ -16,7 +14,7 @@ pub(super) struct Readiness {
 impl Readiness {
     pub(super) fn set(&self, result: Result<(), String>) {
         let result = result.err();
-        let before = mem::replace(&mut *self.not_ready.lock().unwrap_or_else(PoisonError::into_inner), result.clone());
+        let before = mem::replace(&mut *self.not_ready.lock(), result.clone());
         match (before, result) {
             (None, Some(why)) => tracing::error!(why, "not ready"),
             (Some(_), None) => tracing::info!("ready again"),
@@ -26,7 +24,7 @@ impl Readiness {
 
     /// Why the last self-test failed, if it did.
     pub(super) fn not_ready(&self) -> Option<String> {
-        self.not_ready.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.not_ready.lock().clone()
     }
 
     /// A call failed, so the next self-test is due.

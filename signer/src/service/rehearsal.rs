@@ -1,11 +1,9 @@
 //! When a rehearsal is due, and how the last one has ended.
 
-use std::{
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use holdfast_proto::signer::v1;
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) struct Rehearsal {
     pub(super) name: &'static str,
@@ -81,8 +79,7 @@ impl Rehearsal {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // No change can panic halfway.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

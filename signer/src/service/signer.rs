@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak, mpsc::SyncSender},
+    sync::{Arc, OnceLock, Weak, mpsc::SyncSender},
     time::{Duration, SystemTime},
 };
 
@@ -11,6 +11,7 @@ use bitcoin::{Network, secp256k1::ecdsa::Signature};
 use holdfast_ops::outage::Outage;
 use holdfast_proto::{error::Error, identity::Identity, lightning::ChannelRef, signer::v1, tls::Credentials};
 use lightning::ln::chan_utils::ChannelTransactionParameters;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     channels::{Channel, Channels},
@@ -336,7 +337,7 @@ impl SignerCore {
     }
 
     fn outage<T>(&self, call: &'static str, then: impl FnOnce(&Outage) -> T) -> T {
-        then(self.outages.lock().unwrap_or_else(PoisonError::into_inner).entry(call).or_default())
+        then(self.outages.lock().entry(call).or_default())
     }
 
     /// For limits that apply while a request is parsed. Never call it within a decision.
@@ -347,8 +348,7 @@ impl SignerCore {
     }
 
     pub(super) fn leader(&self) -> MutexGuard<'_, Heard> {
-        // Each change is a single assignment, so a panic leaves it consistent.
-        self.leader.lock().unwrap_or_else(PoisonError::into_inner)
+        self.leader.lock()
     }
 
     pub(super) fn channel(&self, keys_id: &[u8; 32]) -> Arc<Channel> {

@@ -1,8 +1,9 @@
 //! A store that several signers share, in memory, with faults on demand.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use holdfast_signer::guard::{Changes, Commit, EmbeddedStore, GuardStore, Page, StoreError};
+use parking_lot::{Mutex, MutexGuard};
 
 /// A call to the store, for the function that decides about its fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +51,7 @@ impl Shared {
     }
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     pub fn commits(&self) -> Vec<Commit> {

@@ -6,10 +6,7 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     process::Stdio,
-    sync::{
-        self, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -38,7 +35,7 @@ pub struct Signer {
     turn: Mutex<()>,
     stop: Notify,
     is_ready: AtomicBool,
-    log: sync::Mutex<VecDeque<String>>,
+    log: parking_lot::Mutex<VecDeque<String>>,
 }
 
 impl Signer {
@@ -56,7 +53,7 @@ impl Signer {
     }
 
     pub fn log(&self) -> Vec<String> {
-        self.log.lock().unwrap_or_else(PoisonError::into_inner).iter().cloned().collect()
+        self.log.lock().iter().cloned().collect()
     }
 
     /// The signer does not run until the result is dropped.
@@ -112,7 +109,7 @@ impl Signer {
 
     fn note(&self, line: String) {
         holdfast_ops::log::line(&line);
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.log.lock();
         if log.len() == KEPT_LINES {
             log.pop_front();
         }

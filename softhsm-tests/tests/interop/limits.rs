@@ -1,10 +1,6 @@
 //! The [generator that lives at a channel's limits](holdfast_softhsm_tests::limits), with LND and Core Lightning.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-};
+use std::{collections::HashMap, sync::Arc, thread};
 
 use anyhow::{Result, anyhow};
 use bitcoin::{Address, Amount, Network, OutPoint, secp256k1::PublicKey};
@@ -14,6 +10,7 @@ use holdfast_softhsm_tests::{
     limits::{self, Partner, View},
     seeds::for_each_seed,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::{
     peer::{self, Busy, Kind, Peer},
@@ -143,5 +140,5 @@ impl Partner for Other {
 }
 
 fn lock(outcomes: &Mutex<Outcomes>) -> MutexGuard<'_, Outcomes> {
-    outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+    outcomes.lock()
 }

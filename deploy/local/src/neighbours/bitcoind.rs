@@ -5,7 +5,6 @@ use std::{
     net::Ipv4Addr,
     path::{Path, PathBuf},
     process::Command,
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -26,6 +25,7 @@ use lightning_block_sync::{
     http::{HttpEndpoint, JsonResponse},
     rpc::{RpcClient, RpcError},
 };
+use parking_lot::Mutex;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -73,7 +73,7 @@ impl Bitcoind {
         let others = others.map(|name| Self::new(&name, folder, logs, true, Host::new(isolated, logs)?));
         let others = others.collect::<Result<Vec<_>>>()?;
         for (one, other) in others.iter().flat_map(|other| [(&first, other), (other, &first)]) {
-            one.neighbours.lock().unwrap_or_else(PoisonError::into_inner).push(other.peer_port.address().to_string());
+            one.neighbours.lock().push(other.peer_port.address().to_string());
         }
         try_join_all(others.iter().map(Self::start)).await?;
         try_join_all(others.iter().map(|other| other.caught_up_with(&first))).await?;
@@ -167,7 +167,7 @@ impl Bitcoind {
     /// Connects it to those of its neighbours that run.
     pub async fn connect(&self) -> Result<()> {
         self.rpc("setnetworkactive", &[json!(true)]).await?;
-        let neighbours = self.neighbours.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let neighbours = self.neighbours.lock().clone();
         for neighbour in neighbours {
             self.rpc("addnode", &[json!(neighbour), json!("onetry"), json!(false)]).await?;
         }
@@ -365,7 +365,7 @@ impl Faucet {
 
     fn add(&self, transaction: &Transaction) {
         let txid = transaction.compute_txid();
-        let mut coins = self.coins.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut coins = self.coins.lock();
         for (vout, output) in (0..).zip(&transaction.output) {
             if output.script_pubkey == self.script {
                 coins.push((OutPoint { txid, vout }, output.clone()));
@@ -378,7 +378,7 @@ impl Faucet {
         let wanted: Amount = payments.iter().map(|(_, amount)| *amount).sum::<Amount>() + FEE;
         let mut taken = Vec::new();
         {
-            let mut coins = self.coins.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut coins = self.coins.lock();
             while sum(&taken) < wanted {
                 match coins.pop() {
                     Some(coin) => taken.push(coin),

@@ -5,7 +5,7 @@ use std::{
     fmt, fs,
     path::{Path, PathBuf},
     str::FromStr,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, RwLock},
+    sync::{Arc, OnceLock},
     thread,
     time::{Duration, Instant},
 };
@@ -20,6 +20,7 @@ use ldk_node::{
     lightning_types::payment::{PaymentHash, PaymentPreimage},
     logger::LogLevel,
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::{runtime::Runtime, task::JoinHandle};
 
 use crate::{
@@ -152,8 +153,7 @@ impl Counterparty {
 
     /// Stops the node and closes its storage. [`Counterparty::resume`] starts it again.
     pub async fn halt(&self) -> Result<()> {
-        let Some(Running { node, pump }) = self.inner.running.write().unwrap_or_else(PoisonError::into_inner).take()
-        else {
+        let Some(Running { node, pump }) = self.inner.running.write().take() else {
             return Ok(());
         };
         pump.abort();
@@ -171,7 +171,7 @@ impl Counterparty {
     /// Starts the node again, from what its storage has now.
     pub async fn resume(&self) -> Result<()> {
         let running = self.inner.recipe.run(&self.inner.story).await.with_context(|| self.name().to_owned())?;
-        *self.inner.running.write().unwrap_or_else(PoisonError::into_inner) = Some(running);
+        *self.inner.running.write() = Some(running);
         Ok(())
     }
 
@@ -321,7 +321,7 @@ impl Counterparty {
     }
 
     pub(crate) fn stop(&self) {
-        if let Some(Running { node, pump }) = &*self.inner.running.read().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(Running { node, pump }) = &*self.inner.running.read() {
             pump.abort();
             // An error means that it has stopped already.
             let _ = node.stop();
@@ -329,7 +329,7 @@ impl Counterparty {
     }
 
     fn running(&self) -> Option<Arc<Node>> {
-        let running = self.inner.running.read().unwrap_or_else(PoisonError::into_inner);
+        let running = self.inner.running.read();
         running.as_ref().map(|running| Arc::clone(&running.node))
     }
 
@@ -344,7 +344,7 @@ impl Counterparty {
     }
 
     fn story(&self) -> MutexGuard<'_, Story> {
-        self.inner.story.lock().unwrap_or_else(PoisonError::into_inner)
+        self.inner.story.lock()
     }
 }
 
@@ -389,7 +389,7 @@ async fn listen(node: Arc<Node>, story: Arc<Mutex<Story>>) {
     loop {
         let event = node.next_event_async().await;
         crate::delays::at("a peer's event").await;
-        story.lock().unwrap_or_else(PoisonError::into_inner).add(event);
+        story.lock().add(event);
         // If this fails, ldk-node repeats the event, and tests notice that.
         let _ = node.event_handled();
     }

@@ -2,10 +2,11 @@
 
 use std::{
     net::{Ipv4Addr, SocketAddr},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use anyhow::Result;
+use parking_lot::Mutex;
 use tokio::{net::UdpSocket, task::JoinHandle};
 
 /// RFC 6761 reserves `.test`, so there are no such names outside.
@@ -29,7 +30,7 @@ impl DnsServer {
             // Tor repeats a query that gets no answer.
             while let Ok((length, from)) = socket.recv_from(&mut query).await {
                 if let Some((name, reply)) = answer(&query[..length]) {
-                    written.lock().unwrap_or_else(PoisonError::into_inner).push(name);
+                    written.lock().push(name);
                     let _ = socket.send_to(&reply, from).await;
                 }
             }
@@ -42,7 +43,7 @@ impl DnsServer {
     }
 
     pub fn queries(&self) -> Vec<String> {
-        self.asked.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.asked.lock().clone()
     }
 }
 

@@ -11,16 +11,10 @@
 //!    [spare] that process.
 //! 3. A test that promises seconds takes the machine alone, which [suspends](suspend) the delays.
 
-use std::{
-    collections::HashMap,
-    env, fs,
-    os::fd::OwnedFd,
-    sync::{LazyLock, Mutex, MutexGuard, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{collections::HashMap, env, fs, os::fd::OwnedFd, sync::LazyLock, thread, time::Duration};
 
 use fastrand::Rng;
+use parking_lot::{Mutex, MutexGuard};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
 use crate::distance::Distance;
@@ -120,7 +114,7 @@ fn delays() -> Option<MutexGuard<'static, Delays>> {
         let seed = env::var("HOLDFAST_DELAYS").ok()?;
         Some(Mutex::new(Delays::start(seed.parse().expect("HOLDFAST_DELAYS must be a whole number"))))
     });
-    DELAYS.as_ref().map(|delays| delays.lock().unwrap_or_else(PoisonError::into_inner))
+    DELAYS.as_ref().map(|delays| delays.lock())
 }
 
 impl Delays {

@@ -4,11 +4,12 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
     path::PathBuf,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 
 /// Collects the connections to some ports until it is dropped.
@@ -34,9 +35,9 @@ impl Watch {
         let written = seen.clone();
         let looking = tokio::spawn(async move {
             loop {
-                let looked = look(&ports, &allowed, &mut written.lock().unwrap_or_else(PoisonError::into_inner));
+                let looked = look(&ports, &allowed, &mut written.lock());
                 if let Err(error) = looked {
-                    written.lock().unwrap_or_else(PoisonError::into_inner).forbidden.insert(format!("{error:#}"));
+                    written.lock().forbidden.insert(format!("{error:#}"));
                 }
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
@@ -45,7 +46,7 @@ impl Watch {
     }
 
     pub fn seen(&self) -> Seen {
-        self.seen.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.seen.lock().clone()
     }
 }
 

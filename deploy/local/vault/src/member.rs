@@ -5,12 +5,12 @@ use std::{
     net::{IpAddr, SocketAddr},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::{Mutex, PoisonError},
 };
 
 use anyhow::{Context, Result, ensure};
 use holdfast_postgres::server::reserve_address;
 use holdfast_proto::pki::Issued;
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 pub struct Member {
@@ -44,7 +44,7 @@ impl Member {
     /// The new process is sealed.
     pub fn restart(&self) -> Result<()> {
         self.kill()?;
-        *self.process.lock().unwrap_or_else(PoisonError::into_inner) = spawn(&self.home)?;
+        *self.process.lock() = spawn(&self.home)?;
         Ok(())
     }
 
@@ -64,7 +64,7 @@ impl Member {
     }
 
     fn kill(&self) -> Result<()> {
-        let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut process = self.process.lock();
         process.kill()?;
         process.wait()?;
         Ok(())

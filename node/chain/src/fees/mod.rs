@@ -36,15 +36,13 @@ mod reports;
 use std::{
     cell::Cell,
     io,
-    sync::{
-        PoisonError, RwLock,
-        atomic::{AtomicU32, Ordering},
-    },
+    sync::atomic::{AtomicU32, Ordering},
     time::{Duration, Instant},
 };
 
 use bitcoin::Network;
 use lightning::chain::chaininterface::{ConfirmationTarget, FEERATE_FLOOR_SATS_PER_KW, FeeEstimator};
+use parking_lot::RwLock;
 pub use reports::FeeReports;
 
 use crate::Bitcoind;
@@ -94,7 +92,7 @@ impl FeeEstimates {
     /// False on the main network until bitcoind has answered once. A leader waits for that, because a wrong guess closes
     /// channels.
     pub fn ready(&self) -> bool {
-        self.network != Network::Bitcoin || self.market.read().unwrap_or_else(PoisonError::into_inner).is_some()
+        self.network != Network::Bitcoin || self.market.read().is_some()
     }
 
     /// Asks all bitcoinds. After an error, the rates stay as they were.
@@ -105,7 +103,7 @@ impl FeeEstimates {
 
     pub fn update(&self, reports: &FeeReports) {
         self.note_lag();
-        let mut market = self.market.write().unwrap_or_else(PoisonError::into_inner);
+        let mut market = self.market.write();
         *market = Some(Market::new(reports, market.as_ref()));
     }
 
@@ -132,7 +130,7 @@ impl FeeEstimates {
     /// The rate below which our commitments with anchors must not fall: LDK peers close a channel that goes below their
     /// mempool's floor, and our bitcoinds forget theirs when they restart.
     pub fn least_for_anchors(&self) -> u32 {
-        let (inherited, now) = (*self.inherited.read().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (inherited, now) = (*self.inherited.read(), Instant::now());
         let market = self.market();
         let least = market.anchors_least.at(now).max(inherited.map_or(0, |least| least.at(now)));
         // No peer's floor is that far above what the next blocks take.
@@ -154,12 +152,12 @@ impl FeeEstimates {
 
     /// Whether [`Self::anchors_lag`] was true at any moment from `since` until now.
     pub fn anchors_have_lagged(&self, since: Instant) -> bool {
-        self.anchors_lag() || *self.lagged_at.read().unwrap_or_else(PoisonError::into_inner) >= Some(since)
+        self.anchors_lag() || *self.lagged_at.read() >= Some(since)
     }
 
     fn note_lag(&self) {
         if self.anchors_lag() {
-            *self.lagged_at.write().unwrap_or_else(PoisonError::into_inner) = Some(Instant::now());
+            *self.lagged_at.write() = Some(Instant::now());
         }
     }
 
@@ -177,8 +175,7 @@ impl FeeEstimates {
 
     /// Takes the leader's [`Self::least_for_anchors`], for the time when this replica leads.
     pub fn inherit(&self, least: u32) {
-        *self.inherited.write().unwrap_or_else(PoisonError::into_inner) =
-            Some(Fading::new(least, Instant::now(), None));
+        *self.inherited.write() = Some(Fading::new(least, Instant::now(), None));
     }
 
     /// Runs `connect_block` without any demand on the fee rates of peers.
@@ -202,7 +199,7 @@ impl FeeEstimates {
     }
 
     fn market(&self) -> Market {
-        let known = *self.market.read().unwrap_or_else(PoisonError::into_inner);
+        let known = *self.market.read();
         known.unwrap_or_else(|| Market::new(&FeeReports::default(), None))
     }
 }

@@ -4,7 +4,7 @@ use std::{
     collections::HashSet,
     io, iter,
     ops::RangeInclusive,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -142,7 +142,7 @@ impl Fleet {
     }
 
     pub async fn block(&self, hash: BlockHash) -> io::Result<Arc<Block>> {
-        let recent = || self.recent.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = || self.recent.lock();
         if let Some((_, block)) = recent().iter().find(|(other, _)| *other == hash) {
             return Ok(block.clone());
         }

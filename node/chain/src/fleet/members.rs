@@ -4,7 +4,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -66,7 +66,7 @@ impl Table {
 
     fn run_at(&mut self, addresses: &[Option<SocketAddr>]) {
         let (fleet, index) = (&self.fleet, self.index);
-        let members = || fleet.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = || fleet.members.lock();
         self.running.retain(|address, _| addresses.contains(address));
         let stays = |(table, address): &(usize, Option<SocketAddr>)| *table != index || addresses.contains(address);
         fleet.view().reports.retain(|id, _| stays(id));

@@ -16,13 +16,14 @@ mod watch;
 use std::{
     collections::{BTreeMap, VecDeque},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use bitcoin::{Block, BlockHash, Network};
 use futures::{StreamExt, stream::FuturesUnordered};
 use holdfast_bitcoind::{Failure, Rpc};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{self, mpsc},
     time::{self, timeout, timeout_at},
@@ -73,8 +74,7 @@ impl Fleet {
     }
 
     pub fn view(&self) -> MutexGuard<'_, View> {
-        // A panic ends the process.
-        self.view.lock().unwrap_or_else(PoisonError::into_inner)
+        self.view.lock()
     }
 
     /// Changes the view, and chooses the tip again.
@@ -175,7 +175,7 @@ impl Fleet {
     }
 
     fn members(&self, ids: &[Id]) -> Vec<Member> {
-        let members = self.members.lock().unwrap_or_else(PoisonError::into_inner);
+        let members = self.members.lock();
         ids.iter().filter_map(|id| members.get(id).cloned()).collect()
     }
 

@@ -4,12 +4,10 @@
 //! searches the UTXO set through every `https` address, and repeats that hourly until it succeeds. bitcoind refuses
 //! other searches meanwhile.
 
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
 use holdfast_bitcoind::{Failure, Method};
+use parking_lot::MutexGuard;
 use serde_json::{Value, json};
 
 use super::{Audit, Fleet, Member};
@@ -86,8 +84,7 @@ impl Member {
     }
 
     pub(super) fn rehearsed(&self) -> MutexGuard<'_, Rehearsed> {
-        // Each change is a single assignment.
-        self.rehearsed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.rehearsed.lock()
     }
 }
 

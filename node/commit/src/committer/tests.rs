@@ -17,7 +17,7 @@ struct Parts {
 
 impl Parts {
     fn note(&self, what: &'static str) {
-        self.story.lock().unwrap().push(what);
+        self.story.lock().push(what);
     }
 }
 
@@ -33,7 +33,7 @@ impl Machine for Parts {
 
     fn facts(&self, _: &[Ask]) -> Vec<u8> {
         self.note("read the facts");
-        self.facts.lock().unwrap().clone()
+        self.facts.lock().clone()
     }
 
     fn fetch(&self, _: &[Ask]) {
@@ -71,7 +71,7 @@ impl Store for Term {
             return Err(FENCED);
         }
         self.accepts.store(left - 1, Ordering::SeqCst);
-        self.story.lock().unwrap().push("stored");
+        self.story.lock().push("stored");
         Ok(())
     }
 }
@@ -95,10 +95,10 @@ async fn run(accepts: u32, parts: Parts, changes: impl AsyncFnOnce(&CommitQueue)
     let committer = Arc::new(Committer::new(queue.clone(), parts));
     let store = Term { story: story.clone(), accepts: AtomicU32::new(accepts) };
     let fatal = story.clone();
-    let run = committer.run(&store, Duration::ZERO, move |_| fatal.lock().unwrap().push("fatal"));
+    let run = committer.run(&store, Duration::ZERO, move |_| fatal.lock().push("fatal"));
     let (error, ()) = tokio::join!(run, changes(&queue));
     assert_eq!((error, queue.released_messages()), (FENCED, accepts.into()));
-    story.lock().unwrap().clone()
+    story.lock().clone()
 }
 
 const BATCH: [&str; 2] = ["encoded", "read the facts"];
@@ -125,7 +125,7 @@ async fn p2_nothing_goes_out_before_it_is_stored() {
 async fn p7_commits_continue_while_the_signer_is_away() {
     let parts = Parts::default();
     let (signer, story) = (parts.signer.clone(), parts.story.clone());
-    let told = move || story.lock().unwrap().iter().filter(|what| **what == "told LDK").count();
+    let told = move || story.lock().iter().filter(|what| **what == "told LDK").count();
     run(2, parts, async move |queue| {
         let away = signer.lock().await;
         for _ in 0..2 {
@@ -145,7 +145,7 @@ async fn p7_commits_continue_while_the_signer_is_away() {
 fn facts_are_stored_until_the_signer_knows_them() {
     let committer = Committer::new(Arc::default(), Parts::default());
     let store = |facts: &[u8]| {
-        *committer.machine().facts.lock().unwrap() = facts.to_vec();
+        *committer.machine().facts.lock() = facts.to_vec();
         change(committer.queue());
         let taken = committer.take_and_encode();
         let written = taken.batch.kv.clone();
@@ -159,7 +159,7 @@ fn facts_are_stored_until_the_signer_knows_them() {
     assert!(store(&value).is_empty());
     assert_eq!(store(&[]), [KvWrite::Remove { key: key.clone() }]);
     assert!(store(&[]).is_empty());
-    *committer.machine().facts.lock().unwrap() = value;
+    *committer.machine().facts.lock() = value;
     assert!(committer.take_and_encode().is_empty(), "facts alone need no commit");
 }
 

@@ -1,7 +1,7 @@
 //! Connects the store with the leader and with the peers.
 
 use std::{
-    sync::{Mutex, MutexGuard, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard},
+    sync::OnceLock,
     time::{Duration, Instant, UNIX_EPOCH},
 };
 
@@ -17,6 +17,7 @@ use lightning::{
     ln::msgs::{ChannelUpdate, GossipTimestampFilter},
     routing::gossip::NodeId,
 };
+use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::{
     runtime::Handle,
     sync::{Notify, Semaphore, SetOnce, watch},
@@ -81,8 +82,7 @@ impl Graph {
     /// The messages that ask a peer for gossip.
     pub fn request(&self, download: &Download) -> Option<Vec<Vec<u8>>> {
         let chain_hash = self.node.get()?.1;
-        let is_whole =
-            self.whole_graphs.lock().unwrap_or_else(PoisonError::into_inner).take(WHOLE_GRAPHS, Instant::now());
+        let is_whole = self.whole_graphs.lock().take(WHOLE_GRAPHS, Instant::now());
         // Without a policy, nothing shows whether our clock is ahead, and the filter lasts as long as the connection.
         let has_policies = self.store().has_policies();
         let first_timestamp = match is_whole {
@@ -222,17 +222,15 @@ impl Graph {
         self.store().now(clock.try_into().unwrap_or(u32::MAX)).saturating_sub(seconds)
     }
 
-    // Nothing panics in the middle of a change, so we ignore poisoned locks.
-
     fn store(&self) -> RwLockReadGuard<'_, GossipStore> {
-        self.store.read().unwrap_or_else(PoisonError::into_inner)
+        self.store.read()
     }
 
     fn store_mut(&self) -> RwLockWriteGuard<'_, GossipStore> {
-        self.store.write().unwrap_or_else(PoisonError::into_inner)
+        self.store.write()
     }
 
     fn offers(&self) -> MutexGuard<'_, Offers> {
-        self.offers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.offers.lock()
     }
 }

@@ -3,12 +3,10 @@
 //! Some clients open a stream for each invoice. If each of those read the whole feed, a payment would cost more with every
 //! invoice that is open.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::HashMap;
 
 use holdfast_client::v1::{self, PaymentDirection, event::Subject};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tonic::Status;
 
@@ -43,8 +41,7 @@ impl Waiters {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Name, watch::Sender<()>>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

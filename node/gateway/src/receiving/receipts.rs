@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -11,6 +11,7 @@ use holdfast_client::{
     v1::{self, PaymentDirection, PaymentStatus, event::Subject},
 };
 use holdfast_proto::receipts::ASKED_AT_ONCE;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{self, watch},
     time::{Instant, sleep},
@@ -176,6 +177,6 @@ impl Receipts {
     }
 
     fn known(&self) -> MutexGuard<'_, HashMap<String, Known>> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 }

@@ -5,13 +5,14 @@ use std::{
     fs,
     os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::SystemTime,
 };
 
 use holdfast_input::file;
 use holdfast_ops::exit::Exit;
 use holdfast_proto::tls::{self, read_private};
+use parking_lot::Mutex;
 use rustls::{
     ServerConfig,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -58,8 +59,7 @@ impl Certificate {
 
     /// With the newest files that are valid.
     fn current(&self) -> Loaded {
-        // Each change is a single assignment.
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let now = stamps(&self.files);
         if std::mem::replace(&mut current.0, now) != now {
             match read(&self.files) {

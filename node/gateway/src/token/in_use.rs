@@ -1,10 +1,9 @@
 //! Remembers the macaroons that clients have used at this gateway lately. The gateway adds them to the node's
 //! [list](super::list), and warns before they expire.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{HashMap, HashSet};
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::list::{Expiry, Rights};
 
@@ -78,8 +77,7 @@ impl InUse {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Used>> {
-        // No change can panic halfway.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -3,15 +3,13 @@
 //! A payee can hold a payment for days. Without this rule, fifty withdrawals of 10 sat would fill a channel, and nobody
 //! else could withdraw through it. The node cannot limit each payee instead, because many customers share one.
 
-use std::{
-    collections::HashMap,
-    sync::{PoisonError, RwLock},
-};
+use std::collections::HashMap;
 
 use lightning::{
     ln::{channel_state::ChannelDetails, types::ChannelId},
     routing::router::RouteParameters,
 };
+use parking_lot::RwLock;
 
 const LARGE_MSAT: u64 = 10_000_000;
 /// The slots that a channel counts with for its first seconds under a leader, until that has read the real number.
@@ -26,7 +24,7 @@ pub struct SmallPayments {
 
 impl SmallPayments {
     pub fn set_slots(&self, slots: HashMap<ChannelId, u16>) {
-        *self.slots.write().unwrap_or_else(PoisonError::into_inner) = slots;
+        *self.slots.write() = slots;
     }
 
     /// Narrows the search for a small payment to the free slots.
@@ -44,7 +42,7 @@ impl SmallPayments {
 
     /// How many more small HTLCs the channel takes.
     pub fn free_slots(&self, channel: &ChannelDetails) -> usize {
-        let slots = self.slots.read().unwrap_or_else(PoisonError::into_inner).get(&channel.channel_id).copied();
+        let slots = self.slots.read().get(&channel.channel_id).copied();
         let used = channel.pending_outbound_htlcs.iter().filter(|htlc| is_small(htlc.amount_msat)).count();
         small_slots(slots.unwrap_or(ASSUMED_SLOTS)).saturating_sub(used)
     }

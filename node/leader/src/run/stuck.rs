@@ -4,10 +4,7 @@
 //! commitment lacks, and LDK 0.2 notices the new one only when it loads. A timer must not fail such a payment, because it
 //! cannot know that no HTLC is out. So the doctor advises a handover.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use holdfast_lightning::ldk::{ChainMonitor, ChannelManager};
 use lightning::{
@@ -15,6 +12,7 @@ use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::RecentPaymentDetails},
     types::payment::PaymentHash,
 };
+use parking_lot::Mutex;
 
 /// An HTLC that has ended on chain keeps its payment pending until that is final. This leaves as many blocks to spare.
 const STUCK_BLOCKS: u32 = 2 * ANTI_REORG_DELAY;
@@ -27,8 +25,7 @@ impl StuckPayments {
     /// Returns those that an earlier call has found without an HTLC too, [`STUCK_BLOCKS`] ago.
     pub(super) fn find(&self, manager: &ChannelManager, monitors: &ChainMonitor) -> Vec<PaymentHash> {
         let (height, found) = (manager.current_best_block().height, without_htlc(manager, monitors));
-        // A half-done change only delays a finding.
-        let mut since = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut since = self.0.lock();
         since.retain(|hash, _| found.contains(hash));
         found.into_iter().filter(|hash| *since.entry(*hash).or_insert(height) + STUCK_BLOCKS <= height).collect()
     }

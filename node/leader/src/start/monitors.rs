@@ -7,7 +7,6 @@ use std::{
     collections::{BTreeMap, VecDeque},
     mem,
     ops::Deref,
-    sync::{Mutex, PoisonError},
     thread,
 };
 
@@ -29,6 +28,7 @@ use lightning::{
         ser::{Readable, ReadableArgs},
     },
 };
+use parking_lot::Mutex;
 
 use super::{load::LoadError, unreadable::Unreadable};
 
@@ -207,7 +207,7 @@ impl FeeEstimator for NoTerm {
 fn on_all_cores<T: Send, R: Send>(items: Vec<T>, work: impl Fn(T) -> R + Sync) -> Vec<R> {
     let helpers = if items.len() < FEW { 0 } else { thread::available_parallelism().map_or(0, |all| all.get() - 1) };
     let items = Mutex::new(items);
-    let next = || items.lock().unwrap_or_else(PoisonError::into_inner).pop();
+    let next = || items.lock().pop();
     let share = || std::iter::from_fn(next).map(&work).collect::<Vec<R>>();
     thread::scope(|scope| {
         let helpers: Vec<_> = (0..helpers).map(|_| scope.spawn(share)).collect();

@@ -3,16 +3,14 @@
 //! The message has the newest secret that we have released. If our state has not revoked that commitment, the peer could
 //! take the whole channel as soon as we publish it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_lightning::ldk::{ChainMonitor, ChannelManager};
 use holdfast_requests::restore::Restore;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::{msgs::ChannelReestablish, types::ChannelId};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{resume::Resume, state::Core};
 
@@ -99,7 +97,6 @@ impl Proofs {
     }
 
     fn channels(&self) -> MutexGuard<'_, HashMap<ChannelId, Loaded>> {
-        // Each change is a single assignment.
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 }

@@ -16,7 +16,7 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     thread,
     time::Duration,
 };
@@ -33,6 +33,7 @@ use lightning::ln::{
     msgs::{ChannelReestablish, MessageSendEvent, UpdateAddHTLC},
     types::ChannelId,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 #[cfg(doc)]
 use holdfast_commit::committer::stored_facts;
@@ -165,8 +166,7 @@ impl Resume {
     }
 
     fn suspended(&self) -> MutexGuard<'_, BTreeSet<ChannelId>> {
-        // Each change is a single insert.
-        self.suspended.lock().unwrap_or_else(PoisonError::into_inner)
+        self.suspended.lock()
     }
 }
 
@@ -184,8 +184,7 @@ impl GateHooks for Resume {
         if self.suspended().contains(&message.channel_id) {
             return false;
         }
-        // Each change is a single insert.
-        let first = self.resumed.lock().unwrap_or_else(PoisonError::into_inner).insert(message.channel_id);
+        let first = self.resumed.lock().insert(message.channel_id);
         if first && let Some(why) = forgotten(state, next_holder, next_revocation) {
             self.suspended().insert(message.channel_id);
             tracing::error!(channel = %message.channel_id, why, "signer behind database: this channel is suspended");

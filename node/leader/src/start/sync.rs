@@ -2,7 +2,7 @@
 
 use std::{
     ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError},
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -26,6 +26,7 @@ use lightning::{
     util::logger::Logger,
 };
 use lightning_block_sync::{BlockData, BlockSource, Cache, init::synchronize_listeners, poll::ValidatedBlockHeader};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::monitors::ReadMonitor;
 use crate::run::{
@@ -262,6 +263,5 @@ impl Listen for Tracked<'_> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is a single assignment.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

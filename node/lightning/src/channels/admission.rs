@@ -1,9 +1,6 @@
 //! Answers a peer that wants to open a channel: the node's own rules come first, and then the operator's screeners.
 
-use std::{
-    sync::{MutexGuard, PoisonError},
-    time::Instant,
-};
+use std::time::Instant;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::queue::CommitLock;
@@ -13,6 +10,7 @@ use lightning::{
     ln::types::ChannelId,
     util::config::{ChannelConfigOverrides, ChannelHandshakeConfigUpdate},
 };
+use parking_lot::MutexGuard;
 use tokio::task::block_in_place;
 
 use super::{
@@ -167,8 +165,7 @@ impl ChannelEvents {
     }
 
     fn open_limiter(&self) -> MutexGuard<'_, OpenLimiter> {
-        // Each change is complete in itself.
-        self.open_limiter.lock().unwrap_or_else(PoisonError::into_inner)
+        self.open_limiter.lock()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Handles LDK's events about channels.
 
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use holdfast_chain::FeeEstimates;
 use holdfast_commit::queue::{CommitLock, CommitQueue};
@@ -14,6 +14,7 @@ use lightning::{
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
 };
+use parking_lot::Mutex;
 
 use super::{
     acceptance::{Acceptance, ChannelRequest},

@@ -2,7 +2,7 @@
 //!
 //! The records only inform. One that is missing or unreadable leaves fields empty.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use bitcoin::{OutPoint, Transaction};
 use holdfast_commit::{kv::BufferedKv, stored};
@@ -15,6 +15,7 @@ use lightning::{
     events::ClosureReason,
     ln::{channel_state::ChannelDetails, types::ChannelId},
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::message::htlc_on_chain;
@@ -214,7 +215,7 @@ impl History {
     }
 
     fn change(&self, funding: OutPoint, change: impl FnOnce(&mut Option<Record>)) {
-        let (_changing, funding) = (self.changing.lock().unwrap_or_else(PoisonError::into_inner), funding.to_string());
+        let (_changing, funding) = (self.changing.lock(), funding.to_string());
         let before = self.get(&funding);
         let mut after = before.clone();
         change(&mut after);

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -16,6 +16,7 @@ use holdfast_proto::{
     node::{count, signed, v1},
 };
 use lightning::ln::{msgs::ChannelParameters, types::ChannelId};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
@@ -196,8 +197,7 @@ impl Screeners {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // Each change is complete in itself.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

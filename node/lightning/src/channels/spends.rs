@@ -9,7 +9,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::{OutPoint, ScriptBuf, Transaction, Txid, block::Header, consensus};
@@ -21,6 +21,7 @@ use lightning::{
     ln::types::ChannelId,
     sign::SpendableOutputDescriptor,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use crate::ldk::ChainMonitor;
 
@@ -188,8 +189,7 @@ impl ChannelSpends {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<Txid, Record>> {
-        // Each change is a single insert, remove or assignment.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 }
 
@@ -223,7 +223,7 @@ impl SpendsListener {
 
 impl Listen for SpendsListener {
     fn filtered_block_connected(&self, _: &Header, txdata: &TransactionData, height: u32) {
-        let mut watched = self.watched.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut watched = self.watched.lock();
         for (_, tx) in txdata {
             if tx.input.iter().any(|input| watched.contains(&input.previous_output)) {
                 let txid = tx.compute_txid();

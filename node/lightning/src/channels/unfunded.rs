@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use holdfast_commit::queue::CommitQueue;
@@ -12,6 +12,7 @@ use lightning::{
     ln::{channel_state::ChannelDetails, types::ChannelId},
     sign::ecdsa::EcdsaChannelSigner,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 /// The namespace of channels that closed before the peer's funding transaction was in a block.
 const UNFUNDED: &str = "unfunded";
@@ -121,8 +122,7 @@ impl Unfunded {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<ChannelId, Stage>> {
-        // Each change is a single insert, remove or assignment.
-        self.channels.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channels.lock()
     }
 }
 

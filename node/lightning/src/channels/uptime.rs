@@ -1,13 +1,10 @@
 //! Reports each channel's activity: how often it was updated, and for how long it was usable under this leader.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use hex::FromHex;
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     task::block_in_place,
     time::{Instant, sleep},
@@ -23,8 +20,7 @@ pub(crate) struct Uptimes(Mutex<HashMap<String, [Duration; 2]>>);
 
 impl Uptimes {
     fn lock(&self) -> MutexGuard<'_, HashMap<String, [Duration; 2]>> {
-        // They are only figures.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -22,7 +22,7 @@ mod transactions;
 
 use std::{
     collections::{BTreeMap, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::{Block, OutPoint, ScriptBuf, Transaction};
@@ -43,6 +43,7 @@ use lightning::{
     sign::SpendableOutputDescriptor,
     util::sweep::{OutputSpendStatus, TrackedSpendableOutput},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
 
 use self::{channel::ChannelBook, check::Checks, journal::Journal, transactions::ChannelOutputs};
@@ -245,8 +246,7 @@ impl Ledger {
     }
 
     fn books(&self) -> MutexGuard<'_, Books> {
-        // A panic ends the process.
-        self.books.lock().unwrap_or_else(PoisonError::into_inner)
+        self.books.lock()
     }
 }
 

@@ -1,16 +1,13 @@
 //! The nodes that operators have blocked, and the journal of that list.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
-    time::SystemTime,
-};
+use std::{collections::BTreeSet, sync::Arc, time::SystemTime};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_gossip::Router;
 use holdfast_proto::{Message, error::Error, node::v1};
 use holdfast_requests::calls::{Calls, parse};
+use parking_lot::Mutex;
 
 use crate::ldk::ChannelManager;
 
@@ -66,8 +63,7 @@ impl Blocklist {
     }
 
     fn apply(&self, node: PublicKey, change: v1::BlockedNode) -> v1::BlockedNode {
-        // Nothing in a change can panic.
-        let mut changes = self.changes.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut changes = self.changes.lock();
         match (block_of(&self.kv, &change.node_id), change.blocked) {
             (Some(earlier), true) => return earlier,
             (None, false) => return v1::BlockedNode { node_id: change.node_id, ..Default::default() },

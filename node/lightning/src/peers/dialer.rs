@@ -4,7 +4,7 @@ use std::{
     cmp::Reverse,
     collections::{HashMap, HashSet},
     iter, mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -16,6 +16,7 @@ use holdfast_model::PeerRow;
 use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::quarantine::{Quarantine, Suspect};
 use lightning::ln::channel_state::ChannelDetails;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 /// The address at which we last reached each peer. Every leader dials it first, so that an address that hangs, such as an
@@ -66,8 +67,7 @@ impl DialedOnce {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashSet<PublicKey>> {
-        // Each change is a single insert or remove.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 
@@ -349,8 +349,7 @@ impl Dialer {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<PublicKey, WantedPeer>> {
-        // Each change is complete in itself.
-        self.wanted.lock().unwrap_or_else(PoisonError::into_inner)
+        self.wanted.lock()
     }
 }
 

@@ -1,6 +1,6 @@
 //! The operators' calls for fronts, and the record of those that are cut off.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use holdfast_commit::kv::BufferedKv;
 use holdfast_hub::{FrontInfo, FrontState, Hub};
@@ -11,6 +11,7 @@ use holdfast_proto::{
     node::{count, v1},
 };
 use holdfast_requests::calls::Calls;
+use parking_lot::Mutex;
 
 /// The name of a replica's own front. No certificate can have it, so nobody can cut it off.
 pub const BUILT_IN: &str = "(built-in)";
@@ -75,7 +76,7 @@ impl FrontControl {
     }
 
     fn tell_hub(&self) {
-        let _telling = self.telling.lock().unwrap_or_else(PoisonError::into_inner);
+        let _telling = self.telling.lock();
         self.hub.cut(self.kv.names(NAMESPACE).into_iter().collect());
     }
 }

@@ -4,12 +4,12 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::token_bucket::{Bucket, Rate};
+use parking_lot::{Mutex, MutexGuard};
 
 /// For a peer with a channel: fifty a second. All our customers may be behind it, and each needs one or two messages to pay
 /// an offer.
@@ -79,8 +79,7 @@ impl OnionLimiter {
     }
 
     fn taken(&self) -> MutexGuard<'_, Taken> {
-        // Each change is complete in itself.
-        self.taken.lock().unwrap_or_else(PoisonError::into_inner)
+        self.taken.lock()
     }
 }
 
@@ -101,7 +100,7 @@ mod tests {
         let opened = (0..10_000).filter(|_| limiter.may_open(sender, false)).count();
         assert!(opened < 1000, "{opened}");
         limiter.forget(&sender);
-        assert!(limiter.taken.lock().unwrap().peers.is_empty());
+        assert!(limiter.taken.lock().peers.is_empty());
     }
 
     #[test]

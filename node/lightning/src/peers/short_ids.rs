@@ -2,13 +2,10 @@
 //!
 //! A peer that connects repeats the policy of each channel, and LDK can only list all of them. So one list serves for a moment.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// It is short, because a reorganisation can give an id to another channel.
@@ -23,8 +20,7 @@ pub struct ShortIds(Mutex<BTreeMap<PublicKey, (Instant, Listed)>>);
 impl ShortIds {
     /// Returns `None` if no channel with the peer has the id. Calls `list` for those, unless a recent list has it.
     pub fn is_public(&self, peer: PublicKey, id: u64, now: Instant, list: impl FnOnce() -> Listed) -> Option<bool> {
-        // Each change is a single call.
-        let lists = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let lists = || self.0.lock();
         let known = lists().get(&peer).filter(|(end, _)| now < *end).and_then(|(_, listed)| listed.get(&id).copied());
         known.or_else(|| {
             let listed = list();

@@ -1,12 +1,10 @@
 //! Finds channels whose peer has yet to resume them. Each payment asks, and LDK takes milliseconds to list a thousand channels.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_lightning::ldk::ChannelManager;
+use parking_lot::{Mutex, MutexGuard};
 
 /// The peers whose channels were not all seen usable since they disconnected. `None` stands for all peers.
 #[derive(Default)]
@@ -34,7 +32,6 @@ impl AbsentPeers {
     }
 
     fn peers(&self) -> MutexGuard<'_, Option<BTreeSet<PublicKey>>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

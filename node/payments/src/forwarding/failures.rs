@@ -8,14 +8,11 @@
 //! Forwards into other channels add little, and are never limited. Otherwise, anybody could stop all forwards of an
 //! honest peer by probing through it.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::channel_state::ChannelDetails;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 /// A channel is crowded while it has at least this many HTLCs, in both directions together.
@@ -56,8 +53,7 @@ impl FailureLimit {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Pair, Instant>> {
-        // Each change is a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -8,10 +8,7 @@
 //! LDK takes up payments to us in the same step. They need not wait as long as this leader has no HTLC to forward.
 
 use std::{
-    sync::{
-        Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicBool, Ordering::SeqCst},
-    },
+    sync::atomic::{AtomicBool, Ordering::SeqCst},
     time::Duration,
 };
 
@@ -20,6 +17,7 @@ use lightning::ln::channel_state::{
     ChannelDetails,
     InboundHTLCStateDetails::{AwaitingRemoteRevokeToRemoveFail, AwaitingRemoteRevokeToRemoveFulfill},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{absent::AbsentPeers, screening::Screening};
@@ -115,8 +113,7 @@ impl Forwards {
     }
 
     fn since(&self) -> MutexGuard<'_, Instant> {
-        // Each change is a single assignment.
-        self.since.lock().unwrap_or_else(PoisonError::into_inner)
+        self.since.lock()
     }
 
     /// Forwards nothing from now on. HTLCs that wait are left to the next leader.
@@ -132,6 +129,6 @@ impl Forwards {
 
     /// Held while forwarding.
     fn stopped(&self) -> MutexGuard<'_, bool> {
-        self.stopped.lock().unwrap_or_else(PoisonError::into_inner)
+        self.stopped.lock()
     }
 }

@@ -11,7 +11,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use holdfast_commit::{encode::encode_monitor, queue::CommitQueue};
@@ -22,6 +22,7 @@ use lightning::{
     ln::{channel_state::InboundHTLCStateDetails, types::ChannelId},
     types::payment::{PaymentHash, PaymentPreimage},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 pub struct LostForwards {
     pub(crate) manager: Arc<ChannelManager>,
@@ -72,7 +73,6 @@ impl LostForwards {
     }
 
     fn unreported(&self) -> MutexGuard<'_, HashMap<ChannelId, Vec<ForwardedHtlc>>> {
-        // Each entry is true by itself.
-        self.unreported.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unreported.lock()
     }
 }

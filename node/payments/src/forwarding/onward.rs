@@ -5,7 +5,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::secp256k1::{PublicKey, SECP256K1};
@@ -23,6 +23,7 @@ use lightning::{
     },
     util::ser::Writeable,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 /// The signers count a channel as confirmed from this depth on.
 const SIGNERS_DEPTH: u32 = 3;
@@ -125,8 +126,7 @@ impl Onward {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        // After a panic, the next search covers all channels.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

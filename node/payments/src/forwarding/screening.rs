@@ -14,7 +14,6 @@
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError, RwLock},
     time::Duration,
 };
 
@@ -37,6 +36,7 @@ use lightning::{
     onion_message::async_payments::{AsyncPaymentsMessageHandler, ReleaseHeldHtlc},
     types::payment::PaymentHash,
 };
+use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::{sync::Notify, task::block_in_place, time::sleep};
 
 use super::{
@@ -101,8 +101,7 @@ impl Screening {
     /// Releases or fails the parked HTLCs, and returns whether none is left. LDK carries that out when it processes
     /// forwards again. Blocks while the signer is unavailable. Do not hold the commit queue's mutex.
     pub fn decide(&self, manager: &impl AChannelManager, queue: &CommitQueue, kv: &BufferedKv) -> bool {
-        // Poisoning is harmless, because each use begins by comparing it with the channels.
-        let mut in_flight = self.deciding.write().unwrap_or_else(PoisonError::into_inner);
+        let mut in_flight = self.deciding.write();
         let receiving = self.receiving(manager);
         let (mut parked, height) = (parked(manager, &receiving), manager.get_cm().current_best_block().height);
         self.onward.forget_ended(manager, &receiving);
@@ -238,7 +237,7 @@ impl Screening {
         hash: PaymentHash,
         sign: impl FnOnce() -> T,
     ) -> Option<T> {
-        let _no_decision = self.deciding.read().unwrap_or_else(PoisonError::into_inner);
+        let _no_decision = self.deciding.read();
         let channels = self.receiving(manager);
         let mut incoming = channels.iter().flat_map(|channel| &channel.pending_inbound_htlcs);
         incoming.all(|htlc| htlc.payment_hash != hash).then(sign)
@@ -246,8 +245,7 @@ impl Screening {
 
     /// The channels with incoming HTLCs. It takes no time for peers that are idle.
     fn receiving(&self, manager: &impl AChannelManager) -> Vec<ChannelDetails> {
-        // It guards no data of its own.
-        let _searching = self.searching.lock().unwrap_or_else(PoisonError::into_inner);
+        let _searching = self.searching.lock();
         let (manager, senders) = (manager.get_cm(), self.senders().replace(BTreeSet::new()));
         let mut channels = match senders {
             Some(senders) => senders.iter().flat_map(|peer| manager.list_channels_with_counterparty(peer)).collect(),
@@ -259,8 +257,7 @@ impl Screening {
     }
 
     fn senders(&self) -> MutexGuard<'_, Option<BTreeSet<PublicKey>>> {
-        // Each change is a single call.
-        self.senders.lock().unwrap_or_else(PoisonError::into_inner)
+        self.senders.lock()
     }
 }
 

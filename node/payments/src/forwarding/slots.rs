@@ -1,9 +1,6 @@
 //! Knows how many HTLCs each channel takes, and tells operators about channels that are nearly full.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use holdfast_encoding::{EncodedManager, Slots};
 use holdfast_gossip::first_hop::close_limits::CloseLimits;
@@ -11,6 +8,7 @@ use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, types::ChannelId},
     util::ser::Writeable,
 };
+use parking_lot::Mutex;
 
 /// LDK shows the limits only in its encoding. They never change, so that is read once after each new channel.
 #[derive(Default)]
@@ -26,8 +24,7 @@ impl KnownSlots {
         let manager = manager.get_cm();
         let mut channels = manager.list_channels();
         channels.retain(|channel| channel.funding_txo.is_some());
-        // It is replaced as a whole.
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         if channels.iter().any(|channel| has_htlcs_or_is_ready(channel) && !known.contains_key(&channel.channel_id)) {
             let encoded = EncodedManager::parse(&manager.encode()).into_iter().flat_map(|manager| manager.channels);
             *known = encoded.map(|channel| (channel.id, channel.slots)).collect();

@@ -6,7 +6,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use holdfast_commit::queue::{CommitLock, CommitQueue};
@@ -15,6 +15,7 @@ use lightning::{
     events::{Event, PaymentPurpose},
     util::ser::{MaybeReadable, Writeable},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 const NAMESPACE: &str = "arrivals";
@@ -179,8 +180,7 @@ fn key(hash: [u8; 32]) -> KvKey {
 }
 
 fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is a single step.
-    map.lock().unwrap_or_else(PoisonError::into_inner)
+    map.lock()
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -35,6 +35,7 @@ use holdfast_requests::{
     restore::Restore,
 };
 use lightning::{events::ClaimedHTLC, ln::types::ChannelId};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout_at};
 
@@ -333,6 +334,5 @@ impl Claim {
 }
 
 fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
-    // A panic ends the process.
-    map.lock().unwrap_or_else(PoisonError::into_inner)
+    map.lock()
 }

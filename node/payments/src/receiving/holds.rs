@@ -7,7 +7,7 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
 };
@@ -19,6 +19,7 @@ use lightning::{
     events::PaymentPurpose,
     types::payment::{PaymentPreimage, PaymentSecret},
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
 const NAMESPACE: &str = "holds";
@@ -271,8 +272,7 @@ impl Holds {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<[u8; 32], Hold>> {
-        // Each change is a single insert or remove.
-        self.holds.lock().unwrap_or_else(PoisonError::into_inner)
+        self.holds.lock()
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -36,6 +36,7 @@ use lightning::{
     routing::router::{Path, RouteParameters},
     types::payment::PaymentHash,
 };
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
@@ -617,8 +618,7 @@ impl Accepted {
     }
 
     fn entries(&self) -> MutexGuard<'_, HashMap<[u8; 32], Entry>> {
-        // Each change is a single insert or remove.
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
+        self.entries.lock()
     }
 }
 

@@ -11,10 +11,7 @@
 //! The signers count an HTLC as paid once it is unclaimed 144 blocks after its expiry. An operator can declare that
 //! payment failed only if the search has read all blocks since the backup.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::{BlockHash, Witness, block::Header};
 use holdfast_chain::{Bitcoind, explain};
@@ -24,6 +21,7 @@ use lightning::{
     types::payment::{PaymentHash, PaymentPreimage},
 };
 use lightning_block_sync::{BlockData, BlockSource};
+use parking_lot::{Mutex, MutexGuard};
 
 /// The search begins this long before the backup, because neither a block's timestamp nor our clock is exact.
 const MARGIN_S: u64 = 24 * 3600;
@@ -89,8 +87,7 @@ impl ChainClaims {
     }
 
     fn preimages(&self) -> MutexGuard<'_, HashMap<PaymentHash, PaymentPreimage>> {
-        // Each entry is true by itself.
-        self.preimages.lock().unwrap_or_else(PoisonError::into_inner)
+        self.preimages.lock()
     }
 }
 

@@ -5,13 +5,14 @@
 
 use std::{
     collections::{BTreeMap, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
 use holdfast_proto::signers::RELEASED_AT_ONCE;
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::channelmanager::RecentPaymentDetails;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     task::{block_in_place, spawn_blocking},
     time::sleep,
@@ -43,7 +44,7 @@ impl EndedPayments {
 
     /// Has the next approval [release](Accepted::release_failed) this payment first.
     pub fn has_failed(&self, hash: Hash) {
-        self.failed.lock().unwrap_or_else(PoisonError::into_inner).push(hash);
+        self.failed.lock().push(hash);
     }
 
     /// Call this before the signer approves another attempt, whose grant must not be released.
@@ -65,8 +66,7 @@ impl EndedPayments {
     }
 
     fn hashes(&self) -> MutexGuard<'_, BTreeMap<Hash, Option<Preimage>>> {
-        // Each change is a single insert or remove.
-        self.hashes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.hashes.lock()
     }
 }
 
@@ -90,7 +90,7 @@ impl Accepted {
 
     /// Frees the caps that failed payments still hold. A client that has heard of a failure may need that room at once.
     pub(super) async fn release_failed(&self, signer: &Arc<RemoteKeys>) {
-        let mut failed = std::mem::take(&mut *self.ended.failed.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut failed = std::mem::take(&mut *self.ended.failed.lock());
         failed.retain(|hash| self.ended.hashes().contains_key(hash));
         for some in failed.chunks(RELEASED_AT_ONCE) {
             self.release(some, signer).await;

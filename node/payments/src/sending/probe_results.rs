@@ -1,12 +1,10 @@
 //! Distinguishes probes from payments, and lets calls wait for their results.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use bitcoin::hashes::{Hash, sha256};
 use lightning::{ln::channelmanager::PaymentId, types::payment::PaymentHash};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 /// The secret of a probe, whose SHA-256 is the payment hash. Scripts and peers only accept preimages of 32 bytes, so
@@ -37,14 +35,14 @@ pub struct ProbeResults(Mutex<HashMap<[u8; 32], oneshot::Sender<ProbeResult>>>);
 impl ProbeResults {
     pub fn wait_for(&self, payment_id: [u8; 32]) -> oneshot::Receiver<ProbeResult> {
         let (sender, receiver) = oneshot::channel();
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         waiting.retain(|_, sender| !sender.is_closed());
         waiting.insert(payment_id, sender);
         receiver
     }
 
     pub fn ended(&self, payment_id: &[u8; 32], result: ProbeResult) {
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(payment_id) {
+        if let Some(sender) = self.0.lock().remove(payment_id) {
             // The caller may have gone away.
             let _ = sender.send(result);
         }

@@ -1,12 +1,13 @@
 //! Bounds the payments and invoices that wait to begin, so that a node beyond its capacity refuses new ones at once.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use holdfast_proto::error::Error;
 use lightning::ln::channel_state::ChannelDetails;
+use parking_lot::Mutex;
 use tokio::{
     sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit},
     task::block_in_place,
@@ -77,7 +78,7 @@ pub struct Listing(Mutex<Option<(Instant, Arc<Vec<ChannelDetails>>)>>);
 impl Listing {
     /// A list that was begun after `asked`.
     pub fn since(&self, asked: Instant, list: impl FnOnce() -> Vec<ChannelDetails>) -> Arc<Vec<ChannelDetails>> {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         last.take_if(|(begun, _)| *begun <= asked);
         last.get_or_insert_with(|| (Instant::now(), Arc::new(list()))).1.clone()
     }

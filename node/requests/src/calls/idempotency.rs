@@ -5,10 +5,7 @@
 //! with the same key take turns until the first is committed. Postgres is the final check: it rejects a batch that
 //! assigns a used key to something else, and nothing leaves a replica without its batch.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use bitcoin::hashes::{Hash, HashEngine, sha256};
 use holdfast_model::{Effect, KeyKind};
@@ -16,6 +13,7 @@ use holdfast_proto::{
     client_key::{ClientKey, Rail},
     error::Error,
 };
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex as Turn, OwnedMutexGuard};
 use tracing::Instrument;
@@ -95,7 +93,7 @@ impl Turns {
     /// Waits until no other call uses the key.
     pub async fn take(&self, key: &str) -> OwnedMutexGuard<()> {
         let turn = {
-            let mut turns = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut turns = self.0.lock();
             // Forgets keys that no call uses or waits for.
             sweep_if_full(&mut turns, |turn| Arc::strong_count(turn) > 1);
             turns.entry(key.to_owned()).or_default().clone()
@@ -156,7 +154,7 @@ mod tests {
         for key in 0..100 {
             drop(turns.take(&format!("key {key}")).await);
         }
-        let known = turns.0.lock().unwrap();
+        let known = turns.0.lock();
         assert!(known.len() < 10 && known.contains_key("b"), "only unused keys are forgotten");
     }
 

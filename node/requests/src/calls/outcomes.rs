@@ -1,13 +1,10 @@
 //! Lets calls wait for the outcome of a payment or of a channel's opening.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_commit::queue::{CommitLock, CommitQueue};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::sweep::sweep_if_full;
@@ -27,7 +24,7 @@ pub fn inbound_id(payment_hash: [u8; 32]) -> [u8; 32] {
 impl Outcomes {
     /// Subscribes to an outcome. Call this before the payment begins, or read the payment's row afterwards.
     pub fn watch(&self, id: [u8; 32]) -> Watch {
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         sweep_if_full(&mut waiting, |sender| !sender.is_closed());
         waiting.entry(id).or_insert_with(|| watch::Sender::new(None)).subscribe()
     }
@@ -40,7 +37,7 @@ impl Outcomes {
     /// Wakes the waiting calls.
     pub fn notify(&self, _: &CommitLock<'_>, id: &[u8; 32], queue: &CommitQueue) {
         let commit = queue.next_commit();
-        if let Some(sender) = self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(id) {
+        if let Some(sender) = self.0.lock().remove(id) {
             sender.send_replace(Some(commit));
         }
     }

@@ -13,13 +13,11 @@
 //! Such an answer first waits for calls that are on their way: up to 5 seconds for a silent gateway, and 0.5 seconds
 //! for a request's body.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_proto::node::{signed, v1};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Spending;
 use crate::calls::key_use::record_name;
@@ -99,8 +97,7 @@ impl Denials {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeSet<(Moment, String)>> {
-        // A panic ends the process.
-        self.by_age.lock().unwrap_or_else(PoisonError::into_inner)
+        self.by_age.lock()
     }
 }
 

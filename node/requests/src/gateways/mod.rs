@@ -14,13 +14,14 @@ mod withdrawals;
 
 use std::{
     collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Instant,
 };
 
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::{PaymentStatus, Reader};
 use holdfast_proto::{error::Error, node::v1, rule::Rule};
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Serialize, de::DeserializeOwned};
 use tokio::sync::Notify;
 
@@ -182,8 +183,7 @@ impl Gateways {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Instant>> {
-        // Each change is a single insert.
-        self.renewed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.renewed.lock()
     }
 }
 

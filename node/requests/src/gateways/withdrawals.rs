@@ -1,11 +1,12 @@
 //! Admits the withdrawals of gateways, and charges their tokens.
 
 use std::{
-    sync::{Arc, MutexGuard, PoisonError, Weak},
+    sync::{Arc, Weak},
     time::Duration,
 };
 
 use holdfast_proto::{error::Error, node::v1};
+use parking_lot::MutexGuard;
 
 use super::{BUDGETS, Gateways, Subject, Submission};
 use crate::{
@@ -71,8 +72,7 @@ impl Gateways {
     }
 
     fn withdrawing(&self) -> MutexGuard<'_, Vec<Weak<()>>> {
-        // Each change is a single step.
-        let mut all = self.withdrawing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut all = self.withdrawing.lock();
         all.retain(|it| it.strong_count() > 0);
         all
     }

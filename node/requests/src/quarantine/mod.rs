@@ -14,7 +14,7 @@ pub mod trail;
 
 use std::{
     collections::{HashMap, HashSet, VecDeque},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -28,6 +28,7 @@ use holdfast_proto::{
     rule::Rule,
 };
 use lightning::events::Event;
+use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Notify,
@@ -300,8 +301,7 @@ impl Quarantine {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        // A panic ends the process.
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

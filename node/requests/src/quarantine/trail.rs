@@ -7,10 +7,12 @@ use std::{
     collections::{HashMap, HashSet},
     future::poll_fn,
     pin::pin,
-    sync::{LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::LazyLock,
     thread::{self, ThreadId},
     time::{Duration, Instant},
 };
+
+use parking_lot::{Mutex, MutexGuard};
 
 use super::Suspect;
 
@@ -28,11 +30,11 @@ static ON_TRIAL: Mutex<Option<HashSet<Suspect>>> = Mutex::new(None);
 
 /// Notes that the leader admits only this group of suspects, or everybody.
 pub(super) fn set_on_trial(group: Option<HashSet<Suspect>>) {
-    *ON_TRIAL.lock().unwrap_or_else(PoisonError::into_inner) = group;
+    *ON_TRIAL.lock() = group;
 }
 
 pub(super) fn on_trial() -> Option<HashSet<Suspect>> {
-    ON_TRIAL.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    ON_TRIAL.lock().clone()
 }
 
 /// Does work for `suspect` on this thread.
@@ -87,13 +89,11 @@ fn active_around(moment: Instant) -> Vec<Suspect> {
 }
 
 fn current() -> MutexGuard<'static, HashMap<ThreadId, (Suspect, Instant)>> {
-    // Each change is a single call.
-    CURRENT.lock().unwrap_or_else(PoisonError::into_inner)
+    CURRENT.lock()
 }
 
 fn last_seen() -> MutexGuard<'static, HashMap<Suspect, Instant>> {
-    // Each change is a single call.
-    LAST_SEEN.lock().unwrap_or_else(PoisonError::into_inner)
+    LAST_SEEN.lock()
 }
 
 #[cfg(test)]

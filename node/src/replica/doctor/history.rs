@@ -1,7 +1,7 @@
 //! Checks that Postgres still has the revoked commitments that have moved out of the monitors.
 
 use std::{
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -9,6 +9,7 @@ use holdfast_doctor::Check;
 use holdfast_model::MonitorKey;
 use holdfast_proto::node::v1::{Finding, FindingSeverity::Risk};
 use holdfast_store::postgres::{PgConfig, damaged_histories};
+use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use super::PATIENCE;
@@ -42,7 +43,7 @@ impl HistoryCheck {
             let finding = "a row of its old states in holdfast.revoked_commitments is missing or damaged";
             DAMAGED.found(&format!("channel {}", hex::encode(channel.0)), finding)
         };
-        self.damaged.lock().unwrap_or_else(PoisonError::into_inner).iter().map(found).collect()
+        self.damaged.lock().iter().map(found).collect()
     }
 
     async fn check(self: Arc<Self>, config: PgConfig) {
@@ -53,7 +54,7 @@ impl HistoryCheck {
         }
         // If Postgres does not answer, another finding says so.
         let Ok(damaged) = damaged_histories(&config).await else { return };
-        *self.damaged.lock().unwrap_or_else(PoisonError::into_inner) = damaged;
+        *self.damaged.lock() = damaged;
         let took = began.elapsed();
         *rests_until = (took > CHEAP).then(|| began + LONGEST_REST.min(took * REST));
     }

@@ -26,7 +26,7 @@ mod takeovers;
 mod threads;
 
 use std::{
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
@@ -114,16 +114,16 @@ impl Replica {
     }
 
     fn judge_waits(&self) -> Option<v1::Finding> {
-        let commit = match &*self.role.read().unwrap_or_else(PoisonError::into_inner) {
+        let commit = match &*self.role.read() {
             Role::Leading { commits, .. } => commits.waited(),
             Role::StandingBy => return None,
         };
-        let locked_since = self.health.lock().unwrap_or_else(PoisonError::into_inner).table_locked_since;
+        let locked_since = self.health.lock().table_locked_since;
         leader::judge_waits(commit, locked_since.map(|since| since.elapsed()))
     }
 
     fn shows_outage(&self) -> bool {
-        let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let health = self.health.lock();
         health.findings.iter().flatten().any(|finding| finding.severity() == FindingSeverity::Outage)
     }
 
@@ -162,7 +162,7 @@ impl Replica {
             damage,
             usage
         );
-        let earlier = self.health.lock().unwrap_or_else(PoisonError::into_inner).rehearsals.clone();
+        let earlier = self.health.lock().rehearsals.clone();
         let mut attempts = Attempt::of_signers(&signers);
         attempts.push(match export {
             Some(result) => Attempt::own(rehearsals::EXPORT, &us, result, &earlier),
@@ -203,7 +203,7 @@ impl Replica {
             findings.push(ROLES.found("operators", "every operator's certificate may spend"));
         }
         let rehearsals: Vec<_> = attempts.into_iter().map(|attempt| attempt.rehearsal).collect();
-        let mut health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut health = self.health.lock();
         health.findings = Some(findings.clone());
         health.rehearsals.clone_from(&rehearsals);
         health.postgres_servers = servers
@@ -232,7 +232,7 @@ impl Replica {
         if let Some(node) = self.node() {
             findings.extend(live.iter().flat_map(groups::judge_replicas));
             {
-                let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+                let health = self.health.lock();
                 findings.extend(health.gateways.judge(now));
                 findings.extend(health.gateway_settings.judge(Instant::now()));
                 findings.extend(health.macaroons.judge(now, Instant::now()));
@@ -249,7 +249,7 @@ impl Replica {
             if self.config.fronts.listen.is_some() && !self.front_calls.are_recent() {
                 findings.push(fronts::UNREACHED.found(&us, "no front reaches it"));
             }
-            let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+            let health = self.health.lock();
             findings.extend(health.failed_takeovers.judge(&us, health.term, Instant::now()));
         }
         doctor::acknowledge(&mut findings, &self.config.doctor.acknowledged);
@@ -260,7 +260,7 @@ impl Replica {
     /// Asks a question that only the primary answers, on the connection that this replica keeps open.
     async fn examine_open_connection(&self) -> OpenConnection {
         let answer = timeout(PATIENCE, self.reader.durability()).await;
-        let slow = self.health.lock().unwrap_or_else(PoisonError::into_inner).slow_postgres.clone();
+        let slow = self.health.lock().slow_postgres.clone();
         match (slow, answer) {
             (Some(why), _) => OpenConnection::Slow(why),
             (None, Ok(Ok(_))) => OpenConnection::Answers,
@@ -299,10 +299,10 @@ impl Replica {
             is_leading,
             memory: memory::resident_bytes(),
             memory_limit: memory::limit_bytes(),
-            database: self.health.lock().unwrap_or_else(PoisonError::into_inner).database_bytes,
+            database: self.health.lock().database_bytes,
             database_limit: self.config.doctor.database_space_gb.map(|gb| u64::from(gb.get()) * 1_000_000_000),
         };
-        let mut trends = self.trends.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trends = self.trends.lock();
         if let Some(stored) = stored {
             trends.resume(&stored, is_leading);
         }
@@ -321,7 +321,7 @@ impl Replica {
         if !servers.iter().any(|server| server.result.as_ref().is_ok_and(can_write)) {
             return Err(Problem::Outage("no server of Postgres lets it write".into()));
         }
-        let health = self.health.lock().unwrap_or_else(PoisonError::into_inner);
+        let health = self.health.lock();
         let copy = health.copy.clone().ok_or_else(|| Problem::Outage("it has not read the node yet".into()))?;
         copy.err().or_else(|| health.failed_rehearsal.clone()).map_or(Ok(()), |why| Err(Problem::Fault(why)))
     }

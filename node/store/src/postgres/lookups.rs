@@ -1,10 +1,8 @@
 //! Keeps the statements of a connection's lookups prepared. Planning a lookup costs Postgres more than running it.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::OnceCell;
 use tokio_postgres::{Client, Error, Row, Statement, types::ToSql};
 
@@ -41,7 +39,6 @@ impl Lookups {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Prepared>> {
-        // Each change is a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,12 +4,10 @@
 //! connection, and goes with all others that have come meanwhile. It never joins a statement that has been sent, so it
 //! sees every commit that was done before it began.
 
-use std::{
-    collections::HashMap,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::HashMap, sync::Arc};
 
 use futures::future::{BoxFuture, FutureExt, Shared, WeakShared};
+use parking_lot::{Mutex, MutexGuard};
 
 /// Makes a statement that runs `sql` for each text in its parameter. `sql` calls that text `asked.key`. The last column of
 /// each row is the index of its key.
@@ -70,8 +68,7 @@ impl<T> Default for Sharing<T> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is a single step.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }
 
 #[cfg(test)]

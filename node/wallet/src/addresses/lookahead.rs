@@ -34,7 +34,7 @@ impl Wallet {
     }
 
     pub(crate) fn derive(&self, gap: u32, window: u32) {
-        let mut known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
+        let mut known = self.lookahead.lock();
         for (at, (keychain, form)) in SERIES.into_iter().enumerate() {
             let branch = self.lock().wallet.scripts().branch(keychain).clone();
             // The signers count no taproot address as ours.
@@ -62,7 +62,7 @@ impl Wallet {
 
     /// The addresses among those that the block pays to.
     pub(crate) fn paid_ahead(&self, block: &Block) -> Vec<AddressIndex> {
-        let known = self.lookahead.lock().unwrap_or_else(|e| e.into_inner());
+        let known = self.lookahead.lock();
         let outputs = block.txdata.iter().flat_map(|tx| &tx.output);
         outputs.filter_map(|output| known.scripts.get(&output.script_pubkey).copied()).collect()
     }

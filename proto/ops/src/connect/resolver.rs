@@ -8,11 +8,11 @@ use std::{
     collections::{BTreeMap, HashSet},
     io,
     net::{SocketAddr, ToSocketAddrs},
-    sync::{Mutex, PoisonError},
     thread,
     time::{Duration, Instant},
 };
 
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::timeout};
 
 /// The longest wait for a name without a last good answer. It leaves a resolver the time to ask its third server.
@@ -59,7 +59,7 @@ impl Resolver {
     }
 
     fn start_or_join(&self, address: &str) -> io::Result<watch::Receiver<Name>> {
-        let mut names = self.names.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut names = self.names.lock();
         if names.len() >= MAX_NAMES && !names.contains_key(address) {
             let idle = names.iter().filter(|(_, name)| !name.borrow().is_running);
             let oldest = idle.min_by_key(|(_, name)| name.borrow().asked_at).map(|(address, _)| address.clone());
@@ -218,7 +218,7 @@ mod tests {
         for port in 0..=MAX_NAMES {
             resolver.lookup(&format!("peer:{port}")).await.unwrap();
         }
-        let names = resolver.names.lock().unwrap();
+        let names = resolver.names.lock();
         assert!(names.len() == MAX_NAMES && !names.contains_key("peer:0"));
     }
 }

@@ -1,11 +1,8 @@
 //! Knows which thread runs each worker of a runtime, because Tokio's metrics only number them.
 
-use std::{
-    collections::HashMap,
-    io,
-    sync::{LazyLock, Mutex, PoisonError},
-};
+use std::{collections::HashMap, io, sync::LazyLock};
 
+use parking_lot::Mutex;
 use tokio::runtime::{self, Builder, Handle, Runtime};
 
 use super::threads::{self, ThreadId};
@@ -26,11 +23,11 @@ pub fn new_runtime() -> io::Result<Runtime> {
 
 /// Returns the thread of a worker of [`new_runtime`], once that worker has been idle.
 pub(super) fn thread(runtime: runtime::Id, index: usize) -> Option<ThreadId> {
-    THREADS.lock().unwrap_or_else(PoisonError::into_inner).get(&(runtime, index)).copied()
+    THREADS.lock().get(&(runtime, index)).copied()
 }
 
 fn register() {
     if let (Some(index), Some(thread)) = (runtime::worker_index(), threads::current()) {
-        THREADS.lock().unwrap_or_else(PoisonError::into_inner).insert((Handle::current().id(), index), thread);
+        THREADS.lock().insert((Handle::current().id(), index), thread);
     }
 }

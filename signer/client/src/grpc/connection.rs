@@ -5,7 +5,7 @@
 
 use std::{
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicBool, Ordering},
     },
     time::Duration,
@@ -15,6 +15,7 @@ use holdfast_proto::{
     identity::Role,
     tls::{self, Credentials},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tonic::transport::Channel;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,7 +61,6 @@ impl Connection {
     }
 
     fn lock(&self) -> MutexGuard<'_, Channel> {
-        // The only change is a single assignment.
-        self.channel.lock().unwrap_or_else(PoisonError::into_inner)
+        self.channel.lock()
     }
 }

@@ -5,7 +5,7 @@ use std::{
     future::{Future, poll_fn},
     pin::Pin,
     sync::{
-        Arc, LazyLock, Mutex, MutexGuard, OnceLock, PoisonError,
+        Arc, LazyLock, OnceLock,
         atomic::{AtomicBool, Ordering},
     },
     task::Poll,
@@ -21,6 +21,7 @@ use holdfast_proto::{
     signers::LARGEST_REQUEST,
     tls::{ConnectError, Credentials},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tonic::{Status, client::Grpc};
 
 use super::{
@@ -259,8 +260,7 @@ impl Signers {
     }
 
     fn choice(&self) -> MutexGuard<'_, Choice> {
-        // A poisoned lock is safe to use, because this state only affects speed.
-        self.choice.lock().unwrap_or_else(PoisonError::into_inner)
+        self.choice.lock()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Asks the signer about HTLCs before they are forwarded. A refusal afterwards would hold the outgoing channel.
 
-use std::{ops::RangeInclusive, sync::PoisonError, time::Instant};
+use std::{ops::RangeInclusive, time::Instant};
 
 use holdfast_proto::{lightning::outpoint_to_wire, signer::v1};
 use lightning::{chain::transaction::OutPoint, types::payment::PaymentHash};
@@ -64,9 +64,7 @@ impl Steps {
         let is_telling = |state: &mut State| {
             state.complete().any(|fact| fact.number < verified && state.busy.contains(&fact.channel))
         };
-        off_the_workers(|| {
-            drop(self.ended.wait_while(self.lock(), is_telling).unwrap_or_else(PoisonError::into_inner))
-        });
+        off_the_workers(|| self.ended.wait_while(&mut self.lock(), is_telling));
         let mut untold = self.untold();
         let (turn, _) = self.take_idle(&mut untold, verified);
         self.advance(untold);

@@ -4,13 +4,7 @@
 //! Callers may block, with or without a runtime. So the SDK gets its own thread and a small runtime, which end with the
 //! session.
 
-use std::{
-    error::Error,
-    panic,
-    sync::{Arc, Mutex, PoisonError},
-    thread,
-    time::Duration,
-};
+use std::{error::Error, panic, sync::Arc, thread, time::Duration};
 
 use aws_config::{
     AppName, BehaviorVersion, Region, SdkConfig, default_provider::region::DefaultRegionChain, retry::RetryConfig,
@@ -29,6 +23,7 @@ use aws_sdk_kms::{
 };
 use holdfast_custody_config::aws::{AwsAccess, region_of};
 use holdfast_signer_keys::error::CustodyError;
+use parking_lot::Mutex;
 use tokio::{runtime, time};
 
 use super::{
@@ -184,7 +179,7 @@ struct LastFailure(Arc<Mutex<Option<String>>>);
 
 impl LastFailure {
     fn get(&self) -> Option<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.lock().clone()
     }
 }
 
@@ -222,7 +217,7 @@ impl Intercept for LastFailure {
             Some(Err(error)) => Some(one_line(error as &dyn Error)),
             _ => None,
         };
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = failure;
+        *self.0.lock() = failure;
         Ok(())
     }
 }

@@ -6,11 +6,12 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
 };
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_signer_keys::{SharedSecret, error::CustodyError};
+use parking_lot::{Mutex, MutexGuard};
 
 use super::{
     ecdh::{both, derive_x},
@@ -78,9 +79,8 @@ impl Batches {
         }
     }
 
-    /// A poisoned lock is safe to use, because no step below leaves the state half changed.
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 

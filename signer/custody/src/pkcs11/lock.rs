@@ -8,12 +8,13 @@
 use std::{
     fs::{File, TryLockError},
     path::Path,
-    sync::{Arc, Mutex, PoisonError, Weak},
+    sync::{Arc, Weak},
     thread,
     time::{Duration, Instant},
 };
 
 use holdfast_signer_keys::error::CustodyError;
+use parking_lot::Mutex;
 
 use super::confinement::softhsm_tokens;
 
@@ -35,7 +36,7 @@ impl TokenLock {
         // The reason for a failure must reach the caller before its deadline.
         let patience = LONGEST_WAIT.min(deadline.saturating_duration_since(began) * 3 / 4);
         let why = loop {
-            let mut held = HELD.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut held = HELD.lock();
             if let Some(folder) = held.upgrade() {
                 return Ok(Some(Self { _folder: folder }));
             }

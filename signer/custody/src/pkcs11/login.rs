@@ -2,10 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{
-        Mutex, PoisonError,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::atomic::{AtomicBool, Ordering},
 };
 
 use cryptoki::{
@@ -17,6 +14,7 @@ use cryptoki::{
 };
 use holdfast_signer_harden::stop::{self, Delay};
 use holdfast_signer_keys::memory::on_clean_stack;
+use parking_lot::Mutex;
 
 use super::{
     TokenUri,
@@ -75,7 +73,7 @@ impl Pin {
 
     /// The PIN in the file, unless the token has refused it.
     pub fn unrefused(&self) -> Result<Option<SecretText>, CallError> {
-        let refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let refused = self.refused.lock();
         let mut readings = private_file::readings(&self.file, "PIN file")?.into_iter();
         Ok(readings.find(|pin| refused.iter().all(|refused| refused.as_str() != pin.as_str())))
     }
@@ -83,7 +81,7 @@ impl Pin {
     /// Logs in unless the process is logged in. One login counts for all sessions of a process.
     pub fn log_in(&self, library: &Pkcs11, slot: Slot, session: &Session) -> Result<(), CallError> {
         // Held throughout, so that two sessions never try the same wrong PIN.
-        let mut refused = self.refused.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refused = self.refused.lock();
         let token = library.get_token_info(slot)?;
         let state = session.get_session_info()?.session_state();
         if !token.login_required() || matches!(state, SessionState::RoUser | SessionState::RwUser) {

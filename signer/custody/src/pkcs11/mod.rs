@@ -30,7 +30,7 @@ mod worker;
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Mutex, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::{Duration, Instant},
 };
@@ -39,6 +39,7 @@ use bitcoin::{Network, secp256k1::PublicKey};
 use cryptoki::slot::Limit;
 use holdfast_custody_config::{Pkcs11Custody, pkcs11::TokenUri};
 use holdfast_signer_keys::{NodeIdentity, Seed, SeedIdentity, error::CustodyError, prove, random};
+use parking_lot::Mutex;
 
 pub(super) use self::confinement::allow;
 pub use self::lock::TokenLock;

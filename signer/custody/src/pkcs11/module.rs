@@ -7,7 +7,7 @@
 
 use std::{
     path::{Path, PathBuf},
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -15,6 +15,7 @@ use cryptoki::{
     context::{CInitializeArgs, CInitializeFlags, Pkcs11},
     error::{Error, RvError},
 };
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 use super::{error::CallError, lock::TokenLock, rights};
 
@@ -85,7 +86,7 @@ impl Module {
     /// generation `seen`. Gives up if a call hangs beyond the deadline.
     pub fn restart(&self, seen: u64, deadline: Instant) -> Result<(), CallError> {
         let mut state = loop {
-            let state = self.wait_while(deadline, |state| state.restarting)?;
+            let mut state = self.wait_while(deadline, |state| state.restarting)?;
             if state.generation != seen || !state.initialized {
                 return Ok(());
             }
@@ -93,7 +94,7 @@ impl Module {
             match pause.filter(|pause| !pause.is_zero()) {
                 None => break state,
                 Some(pause) if Instant::now() + pause < deadline => {
-                    drop(self.changed.wait_timeout(state, pause).unwrap_or_else(PoisonError::into_inner));
+                    self.changed.wait_for(&mut state, pause);
                 }
                 Some(_) => return Err(CallError::away(format!("{} was just restarted", self.path.display()))),
             }
@@ -125,10 +126,9 @@ impl Module {
     }
 
     fn wait_while(&self, deadline: Instant, busy: impl Fn(&State) -> bool) -> Result<MutexGuard<'_, State>, CallError> {
-        let left = deadline.saturating_duration_since(Instant::now());
-        let waited = self.changed.wait_timeout_while(lock(&self.state), left, |state| busy(state));
-        let (state, timeout) = waited.unwrap_or_else(PoisonError::into_inner);
-        match timeout.timed_out() {
+        let mut state = lock(&self.state);
+        self.changed.wait_while_until(&mut state, |state| busy(state), deadline);
+        match busy(&state) {
             true => Err(CallError::away(format!("a call into {} does not return", self.path.display()))),
             false => Ok(state),
         }
@@ -191,7 +191,6 @@ fn initialize(library: &Pkcs11) -> Result<(), Error> {
     }
 }
 
-/// A poisoned lock is safe to use, because no step above leaves the state half changed.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -2,9 +2,11 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
 
 /// Work for a worker `W`.
 pub struct Job<W> {
@@ -67,7 +69,7 @@ impl<W> Queue<W> {
         let mut jobs = self.lock();
         jobs.waiting.push_front(job);
         self.ready.notify_one();
-        drop(self.ending.wait_timeout_while(jobs, pause, |jobs| !jobs.closed));
+        self.ending.wait_while_for(&mut jobs, |jobs| !jobs.closed, pause);
     }
 
     /// Takes no more jobs, and waits for the workers to end. Returns whether all have ended in time.
@@ -76,8 +78,8 @@ impl<W> Queue<W> {
         jobs.closed = true;
         self.ready.notify_all();
         self.ending.notify_all();
-        let waited = self.ending.wait_timeout_while(jobs, patience, |jobs| jobs.workers > 0);
-        waited.unwrap_or_else(PoisonError::into_inner).0.workers == 0
+        self.ending.wait_while_for(&mut jobs, |jobs| jobs.workers > 0, patience);
+        jobs.workers == 0
     }
 
     /// The next job whose caller still waits. None if the queue is closed.
@@ -90,13 +92,12 @@ impl<W> Queue<W> {
             match jobs.waiting.pop_front() {
                 Some(job) if job.deadline > Instant::now() => return Some(job),
                 Some(_) => continue,
-                None => jobs = self.ready.wait(jobs).unwrap_or_else(PoisonError::into_inner),
+                None => self.ready.wait(&mut jobs),
             }
         }
     }
 
-    /// A poisoned lock is safe to use, because no step above leaves the queue half changed.
     fn lock(&self) -> MutexGuard<'_, Jobs<W>> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
+        self.jobs.lock()
     }
 }

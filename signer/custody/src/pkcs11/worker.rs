@@ -10,7 +10,7 @@
 //! that, and the token still shows its keys, the signer asks for a new process at once.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
 };
@@ -18,6 +18,7 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use cryptoki::{object::ObjectHandle, session::Session};
 use holdfast_signer_keys::error::CustodyError;
+use parking_lot::{Mutex, MutexGuard};
 use tracing::{info, warn};
 
 use super::{
@@ -262,7 +263,7 @@ impl Drop for Workers {
         let ended = self.queue.close(FAREWELL);
         // A thread that has finished its work still notifies the library when it exits, and the process must not end
         // before that.
-        let threads = self.threads.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let threads = self.threads.get_mut();
         let us = thread::current().id();
         let handles = threads.drain(..).map(|thread| thread.handle);
         for thread in handles.filter(|t| t.thread().id() != us && (ended || t.is_finished())) {
@@ -426,5 +427,5 @@ impl Connection {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

@@ -6,7 +6,7 @@ use std::{
     cell::RefCell,
     collections::{BTreeMap, BTreeSet},
     ops::{ControlFlow, Range},
-    sync::{Arc, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -52,12 +52,12 @@ impl Guard {
                 Error::unavailable(error.to_string())
             })?;
             let cached = if fetched.len() <= MOST_CACHED { Arc::clone(&fetched) } else { Arc::default() };
-            *self.fetched.lock().unwrap_or_else(PoisonError::into_inner) = cached;
+            *self.fetched.lock() = cached;
         }
     }
 
     pub(crate) fn cached(&self) -> Arc<Fetched> {
-        Arc::clone(&self.fetched.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.fetched.lock())
     }
 
     /// Adds all of `wanted` to `fetched`, or fails.

@@ -1,10 +1,6 @@
 //! Finds the amount of an unpaid invoice in the archive. Every receipt asks, and nearly always there is none.
 
-use std::{
-    collections::BTreeMap,
-    ops::ControlFlow,
-    sync::{MutexGuard, PoisonError},
-};
+use std::{collections::BTreeMap, ops::ControlFlow};
 
 use holdfast_signer_rules::{
     archive::{Batch, Link, Section},
@@ -14,6 +10,7 @@ use holdfast_signer_rules::{
     receipts,
     spending::Books,
 };
+use parking_lot::MutexGuard;
 
 use super::{MOST_FOUND, link_of, read};
 use crate::{Guard, seal::Kind, store::StoreError};
@@ -64,7 +61,7 @@ impl Guard {
     }
 
     fn filters(&self) -> MutexGuard<'_, BTreeMap<Section, Filter>> {
-        self.unpaid.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unpaid.lock()
     }
 }
 

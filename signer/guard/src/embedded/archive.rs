@@ -7,11 +7,11 @@ use std::{
     iter,
     ops::ControlFlow,
     path::{Path, PathBuf},
-    sync::{Mutex, PoisonError},
     time::{Duration, SystemTime},
 };
 
 use bitcoin::hashes::{Hash, sha256};
+use parking_lot::Mutex;
 
 use super::{
     disk::options,
@@ -36,7 +36,7 @@ impl Files {
     }
 
     fn files(&self, section: &[u8]) -> io::Result<Vec<PathBuf>> {
-        let mut listed = self.listed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut listed = self.listed.lock();
         let changed = fs::metadata(&self.folder)?.modified()?;
         // A further change within the file system's resolution would leave that time as it is.
         let is_settled = changed.elapsed().is_ok_and(|age| age > RESOLUTION);
@@ -110,19 +110,19 @@ pub(super) struct InMemory(Mutex<BTreeMap<Vec<u8>, Vec<Vec<u8>>>>);
 
 impl Archive for InMemory {
     fn add(&self, section: &[u8], batches: &[Vec<u8>]) -> Result<(), StoreError> {
-        let mut sections = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sections = self.0.lock();
         sections.entry(section.to_vec()).or_default().extend_from_slice(batches);
         Ok(())
     }
 
     fn read(&self, section: &[u8], each: &mut dyn FnMut(&[u8]) -> ControlFlow<()>) -> Result<(), StoreError> {
-        let batches = self.0.lock().unwrap_or_else(PoisonError::into_inner).get(section).cloned();
+        let batches = self.0.lock().get(section).cloned();
         let _ = batches.iter().flatten().try_for_each(|batch| each(batch));
         Ok(())
     }
 
     fn delete(&self, section: &[u8]) -> Result<(), StoreError> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).remove(section);
+        self.0.lock().remove(section);
         Ok(())
     }
 }

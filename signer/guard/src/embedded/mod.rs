@@ -13,13 +13,9 @@ mod frame;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::BTreeMap,
-    fs, io, iter,
-    path::Path,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, fs, io, iter, path::Path, time::Duration};
+
+use parking_lot::{Mutex, MutexGuard};
 
 pub(super) use self::archive::Files;
 #[cfg(feature = "former-guard")]
@@ -96,7 +92,7 @@ impl EmbeddedStore {
 
     fn lock(&self) -> MutexGuard<'_, Inner> {
         // After a panic, the log counts as broken, and the next commit replaces it.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -41,7 +41,7 @@ enum Fault {
 
 impl Cached {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     fn fail(&self, fault: impl Into<Option<Fault>>) {

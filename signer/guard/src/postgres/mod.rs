@@ -7,13 +7,14 @@
 mod archive;
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc},
+    sync::{Arc, mpsc},
     thread,
     time::Duration,
 };
 
 use holdfast_ops::progress;
 use holdfast_postgres::{Deadline, Failure, Purpose, SeenCommit, Session, answered, committed};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     runtime::{Builder, Runtime},
     time,
@@ -328,7 +329,7 @@ impl Connections {
     }
 
     fn idle(&self) -> MutexGuard<'_, Vec<Session>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+        self.idle.lock()
     }
 }
 

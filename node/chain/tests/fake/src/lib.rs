@@ -2,14 +2,11 @@
 //!
 //! It runs alone, or as a proxy that passes the remaining calls to a real bitcoind. It accepts any login.
 
-use std::{
-    io,
-    net::SocketAddr,
-    sync::{Arc, Mutex, PoisonError},
-};
+use std::{io, net::SocketAddr, sync::Arc};
 
 use anyhow::{Context, Result, ensure};
 use bitcoin::{Block, BlockHash, Network, consensus::encode::serialize_hex};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader},
@@ -64,7 +61,7 @@ impl FakeBitcoind {
 
     /// Replaces the script. It gets each call's method and parameters.
     pub fn answer(&self, script: impl Fn(&str, &Value) -> Option<Answer> + Send + Sync + 'static) {
-        *self.script.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(script);
+        *self.script.lock() = Arc::new(script);
     }
 
     pub fn connections(&self) -> usize {
@@ -120,7 +117,7 @@ async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, real: Option<&str>, 
     loop {
         let (head, body) = read(&mut stream).await?;
         let login = header(&head, "authorization").context("no login")?;
-        let script = script.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let script = script.lock().clone();
         let (status, body) = respond(serde_json::from_slice(&body)?, &script, real, login).await?;
         let head = format!("HTTP/1.1 {status} X\r\nContent-Length: {}\r\n\r\n", body.len());
         stream.write_all(&[head.as_bytes(), &body].concat()).await?;

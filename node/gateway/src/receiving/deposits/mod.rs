@@ -9,11 +9,7 @@ mod evidence;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    collections::HashSet,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bitcoin::{block::Header, consensus};
 use holdfast_client::{Error, Node, Pins, v1};
@@ -22,6 +18,7 @@ use holdfast_proto::{
     proofs::PROVED_AT_ONCE,
 };
 use hyper::body::Bytes;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync,
     time::{Instant, sleep, timeout},
@@ -246,7 +243,7 @@ impl Deposits {
     }
 
     fn evidence(&self) -> MutexGuard<'_, Evidence> {
-        self.evidence.lock().unwrap_or_else(PoisonError::into_inner)
+        self.evidence.lock()
     }
 }
 

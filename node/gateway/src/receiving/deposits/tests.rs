@@ -133,7 +133,7 @@ impl Prover for Leader {
     }
 
     async fn headers(&self, request: v1::GetBlockHeadersRequest) -> Result<v1::GetBlockHeadersResponse, Status> {
-        *self.header_calls.lock().unwrap() += 1;
+        *self.header_calls.lock() += 1;
         let older = self.blocks[..=request.block_height as usize].iter().rev().take(request.header_count as usize);
         Ok(v1::GetBlockHeadersResponse { headers: older.map(|block| consensus::serialize(&block.header)).collect() })
     }
@@ -342,7 +342,7 @@ async fn an_old_deposit_waits_for_its_proof_and_each_header_is_fetched_once() {
     assert_eq!(gateway.judge_events(&leader, &events).await, [Awaited, True]);
     leader.first_proof = 0;
     assert_eq!(gateway.judge_events(&leader, &events).await, [True, True]);
-    assert_eq!(*leader.header_calls.lock().unwrap(), 3);
+    assert_eq!(*leader.header_calls.lock(), 3);
 
     // The gateway remembers both proofs, and needs only the new header.
     leader.first_proof = usize::MAX;
@@ -350,5 +350,5 @@ async fn an_old_deposit_waits_for_its_proof_and_each_header_is_fetched_once() {
     leader.sign();
     assert_eq!(gateway.signed_height(&leader, i32::MAX).await.unwrap(), count(leader.mined));
     assert_eq!(gateway.judge_events(&leader, &events).await, [True, True]);
-    assert_eq!(*leader.header_calls.lock().unwrap(), 4);
+    assert_eq!(*leader.header_calls.lock(), 4);
 }

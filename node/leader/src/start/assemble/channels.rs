@@ -1,9 +1,6 @@
 //! Assembles the parts that open, close, back up and recover channels.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Arc, Mutex},
-};
+use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_lightning::{
     channels::{
@@ -27,6 +24,7 @@ use holdfast_lightning::{
 };
 use holdfast_requests::calls::pending::PendingSend;
 use lightning::ln::types::ChannelId;
+use parking_lot::Mutex;
 
 use super::{common::Common, peers::PeerGroup};
 use crate::start::{error::StartError, shared::Shared, state::Core};

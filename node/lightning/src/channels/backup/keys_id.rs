@@ -1,12 +1,11 @@
 //! Finds the keys id of a channel. LDK reveals it only to the signer, when it reads a monitor.
 
-use std::sync::{Mutex, PoisonError};
-
 use bitcoin::ScriptBuf;
 use lightning::{
     ln::{script::ShutdownScript, types::ChannelId},
     sign::SignerProvider,
 };
+use parking_lot::Mutex;
 
 /// Channels and their keys ids.
 pub type ChannelKeys = Vec<(ChannelId, [u8; 32])>;
@@ -24,7 +23,7 @@ impl<'a, K> KeysIdRecorder<'a, K> {
 
     /// The keys id of the last derived signer.
     pub fn last(&self) -> Option<[u8; 32]> {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.last.lock()
     }
 }
 
@@ -36,7 +35,7 @@ impl<K: SignerProvider> SignerProvider for KeysIdRecorder<'_, K> {
     }
 
     fn derive_channel_signer(&self, channel_keys_id: [u8; 32]) -> K::EcdsaSigner {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = Some(channel_keys_id);
+        *self.last.lock() = Some(channel_keys_id);
         self.keys.derive_channel_signer(channel_keys_id)
     }
 

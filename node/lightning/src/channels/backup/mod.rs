@@ -5,7 +5,7 @@ pub mod returned;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::{BlockHash, secp256k1::PublicKey};
@@ -18,6 +18,7 @@ use lightning::{
     ln::types::ChannelId,
     util::ser::ReadableArgs,
 };
+use parking_lot::Mutex;
 
 use super::{history::History, recovery::record, unfunded::Unfunded};
 use crate::{
@@ -82,7 +83,7 @@ impl ChannelBackups {
 
     /// Writes the entries that have changed.
     pub fn refresh(&self, locked: &CommitLock<'_>) {
-        let (now, mut last) = (self.inputs(), self.last.lock().unwrap_or_else(PoisonError::into_inner));
+        let (now, mut last) = (self.inputs(), self.last.lock());
         if last.as_ref() == Some(&now) {
             return;
         }
@@ -201,8 +202,7 @@ impl ChannelBackups {
 
     /// LDK reveals it only to the signer, and only when a monitor is read.
     fn keys_id(&self, channel_id: ChannelId, monitor: &ChannelMonitor<RemoteChannelSigner>) -> Option<[u8; 32]> {
-        // Each change is a single insert.
-        let mut known = self.keys_ids.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.keys_ids.lock();
         if let Some(keys_id) = known.get(&channel_id) {
             return Some(*keys_id);
         }

@@ -24,7 +24,7 @@ pub(super) mod weights;
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use bitcoin::{Amount, OutPoint, Transaction, Txid};
@@ -45,6 +45,7 @@ use lightning::{
     ln::types::ChannelId,
     sign::HTLCDescriptor,
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
 pub use self::rates::ANCHOR_SAT;
@@ -441,6 +442,5 @@ fn needs(event: &BumpTransactionEvent) -> BTreeSet<OutPoint> {
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    // Each change is a single insert or assignment.
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    mutex.lock()
 }

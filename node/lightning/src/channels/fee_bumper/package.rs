@@ -1,7 +1,5 @@
 //! Has LDK build and the signer sign the transactions of a bid.
 
-use std::sync::{Mutex, PoisonError};
-
 use bitcoin::{Amount, Psbt, Transaction, TxOut};
 use holdfast_wallet::{Bid, ClaimCoin};
 use lightning::{
@@ -11,6 +9,7 @@ use lightning::{
         sync::{BumpTransactionEventHandlerSync, CoinSelectionSourceSync},
     },
 };
+use parking_lot::Mutex;
 
 use super::FeeBumper;
 
@@ -35,7 +34,7 @@ pub fn build(
     }
     let package = Package { bumper, selection, pieces: bid.pieces, built: Mutex::default() };
     BumpTransactionEventHandlerSync::new(&package, &package, &*bumper.keys, &*bumper.logger).handle_event(&event);
-    let built = package.built.into_inner().unwrap_or_else(PoisonError::into_inner);
+    let built = package.built.into_inner();
     // A full mempool may have dropped the transaction of an unconfirmed coin.
     let mut parents: Vec<Transaction> = coins.iter().filter_map(|coin| coin.parent.as_deref().cloned()).collect();
     parents.sort_by_cached_key(Transaction::compute_txid);
@@ -81,6 +80,6 @@ impl CoinSelectionSourceSync for Package<'_> {
 
 impl BroadcasterInterface for Package<'_> {
     fn broadcast_transactions(&self, transactions: &[&Transaction]) {
-        self.built.lock().unwrap_or_else(PoisonError::into_inner).extend(transactions.iter().copied().cloned());
+        self.built.lock().extend(transactions.iter().copied().cloned());
     }
 }

@@ -12,7 +12,7 @@ mod record;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashSet},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -34,6 +34,7 @@ use lightning::{
     ln::{channel_state::ChannelDetails, types::ChannelId},
     util::{config::UserConfig, errors::APIError},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use self::record::Member;
 pub use self::record::{Funding, Source, Stage};
@@ -424,12 +425,11 @@ impl Fundings {
     }
 
     fn known(&self) -> MutexGuard<'_, BTreeMap<u128, Funding>> {
-        // Each change is a single insert or remove.
-        self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        self.known.lock()
     }
 
     fn refused(&self) -> MutexGuard<'_, Option<(u128, Error)>> {
-        self.refused.lock().unwrap_or_else(PoisonError::into_inner)
+        self.refused.lock()
     }
 }
 

@@ -1,12 +1,10 @@
 //! Remembers which peers were told that we have lost our channel with them.
 
-use std::{
-    collections::{HashMap, HashSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{HashMap, HashSet};
 
 use bitcoin::secp256k1::PublicKey;
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 
 /// Remembers only channels that are being recovered. Otherwise, a peer could fill our memory.
 #[derive(Default)]
@@ -46,8 +44,7 @@ impl Asked {
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
-        // Each change is a few independent inserts or removes.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,7 +4,7 @@
 use std::{
     collections::{BTreeMap, HashMap},
     io,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -24,6 +24,7 @@ use lightning::{
     sign::{ChannelSigner, SignerProvider, SpendableOutputDescriptor},
 };
 use lightning_block_sync::{BlockData, BlockSource, gossip::UtxoSource};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, task::block_in_place};
 
 use super::{
@@ -137,7 +138,7 @@ impl Recoveries {
     }
 
     pub(crate) fn trouble(&self) -> Option<String> {
-        self.trouble.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.trouble.lock().clone()
     }
 
     pub fn put(&self, _: &CommitLock<'_>, channel: ChannelId, recovery: Recovery) {
@@ -467,7 +468,7 @@ impl Recoveries {
     }
 
     fn set_trouble(&self, what: Option<String>) {
-        let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut trouble = self.trouble.lock();
         if let Some(why) = &what
             && trouble.is_none()
         {
@@ -477,8 +478,7 @@ impl Recoveries {
     }
 
     fn records(&self) -> MutexGuard<'_, BTreeMap<ChannelId, Recovery>> {
-        // Each change is a single insert or assignment.
-        self.records.lock().unwrap_or_else(PoisonError::into_inner)
+        self.records.lock()
     }
 }
 

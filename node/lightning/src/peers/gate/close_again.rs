@@ -1,13 +1,11 @@
 //! Closes channels again that were closing when the last leader stopped.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{close_records::CloseRecords, held_messages::Address};
 use lightning::ln::types::ChannelId;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::view::{ChannelView, ClosingState};
 
@@ -43,7 +41,6 @@ impl CloseAgain {
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeSet<Address>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

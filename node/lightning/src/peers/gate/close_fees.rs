@@ -12,7 +12,6 @@ use std::{
     collections::{BTreeMap, btree_map::Entry},
     mem,
     ops::Deref,
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
@@ -27,6 +26,7 @@ use lightning::{
     },
     util::config::ChannelConfigUpdate,
 };
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// How long a peer has to answer the first offer. LDK force-closes after a minute without an agreement.
@@ -117,8 +117,7 @@ where
     }
 
     fn limit_offers(&self, events: &mut Vec<MessageSendEvent>) {
-        // Each change is a single insert, remove or assignment.
-        let mut offers = self.offers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offers = self.offers.lock();
         for event in events.iter_mut() {
             let MessageSendEvent::SendClosingSigned { node_id, msg } = event else { continue };
             match offers.entry(msg.channel_id) {
@@ -154,7 +153,7 @@ where
     }
 
     fn insists(&self, peer: &PublicKey, theirs: &ClosingSigned) -> bool {
-        let mut offers = self.offers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut offers = self.offers.lock();
         let Some(offer) = offers.get_mut(&theirs.channel_id).filter(|offer| offer.peer == *peer) else { return false };
         let lowest = offer.whole.fee_satoshis;
         let highest = offer.whole.fee_range.as_ref().map_or(lowest, |range| range.max_fee_satoshis);

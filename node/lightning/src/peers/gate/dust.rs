@@ -11,7 +11,6 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     ops::Deref,
-    sync::{Mutex, MutexGuard, PoisonError},
 };
 
 use bitcoin::secp256k1::PublicKey;
@@ -23,6 +22,7 @@ use lightning::{
     ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, msgs::UpdateFee, types::ChannelId},
     util::config::{ChannelConfigUpdate, MaxDustHTLCExposure},
 };
+use parking_lot::{Mutex, MutexGuard};
 
 use super::fee_rates;
 
@@ -132,13 +132,11 @@ where
     }
 
     fn unsettled(&self) -> MutexGuard<'_, BTreeSet<Address>> {
-        // Each change is a single call.
-        self.unsettled.lock().unwrap_or_else(PoisonError::into_inner)
+        self.unsettled.lock()
     }
 
     fn proposed(&self) -> MutexGuard<'_, BTreeMap<Address, u32>> {
-        // Each change is a single call.
-        self.proposed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.proposed.lock()
     }
 }
 

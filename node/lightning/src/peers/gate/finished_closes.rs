@@ -3,14 +3,12 @@
 //! Such a peer holds the fully signed closing transaction, and answers as if it had never known the channel. If we
 //! force-closed because of that, our commitment would compete with the closing transaction.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-};
+use std::collections::HashMap;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::close_records::CloseRecords;
 use lightning::ln::types::ChannelId;
+use parking_lot::Mutex;
 
 use super::view::{ChannelView, ClosingState};
 
@@ -38,8 +36,7 @@ impl FinishedCloses {
             }
             ClosingState::Unknown | ClosingState::Resolving => false,
         };
-        // Each change is a single insert or remove.
-        let mut waiting = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut waiting = self.0.lock();
         waiting.retain(|channel, (peer, _)| negotiating(peer, channel));
         if !negotiating(peer, channel) {
             return false;
@@ -55,6 +52,6 @@ impl FinishedCloses {
 
     #[cfg(test)]
     pub fn channels(&self) -> Vec<ChannelId> {
-        self.0.lock().unwrap().keys().copied().collect()
+        self.0.lock().keys().copied().collect()
     }
 }

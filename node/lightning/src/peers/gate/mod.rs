@@ -46,12 +46,7 @@ pub mod unanswered;
 mod unsigned_fundings;
 mod view;
 
-use std::{
-    collections::BTreeSet,
-    mem,
-    ops::Deref,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-};
+use std::{collections::BTreeSet, mem, ops::Deref, sync::Arc};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{
@@ -67,6 +62,7 @@ use lightning::{
     },
     types::features::{InitFeatures, NodeFeatures},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use self::{
@@ -329,58 +325,47 @@ where
     }
 
     fn live(&self) -> MutexGuard<'_, BTreeSet<Address>> {
-        // Each change is a single insert or remove.
-        self.live.lock().unwrap_or_else(PoisonError::into_inner)
+        self.live.lock()
     }
 
     fn checked(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
-        // Each change is a single insert or remove.
-        self.checked.lock().unwrap_or_else(PoisonError::into_inner)
+        self.checked.lock()
     }
 
     fn dismissed(&self) -> MutexGuard<'_, BTreeSet<PublicKey>> {
-        // Each change is a single insert or remove.
-        self.dismissed.lock().unwrap_or_else(PoisonError::into_inner)
+        self.dismissed.lock()
     }
 
     fn quiescent(&self) -> MutexGuard<'_, BTreeSet<Address>> {
-        // Each change is a single call.
-        self.quiescent.lock().unwrap_or_else(PoisonError::into_inner)
+        self.quiescent.lock()
     }
 
     fn fresh(&self) -> MutexGuard<'_, Vec<MessageSendEvent>> {
-        // Each change is a single call.
-        self.fresh.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fresh.lock()
     }
 
     fn shutdowns(&self) -> MutexGuard<'_, DeferredShutdowns> {
-        // Each of its methods is a few inserts and removes.
-        self.shutdowns.lock().unwrap_or_else(PoisonError::into_inner)
+        self.shutdowns.lock()
     }
 
     fn signatures(&self) -> MutexGuard<'_, EarlySignatures> {
-        // Each of its methods is a few inserts and removes.
-        self.signatures.lock().unwrap_or_else(PoisonError::into_inner)
+        self.signatures.lock()
     }
 
     fn pending(&self) -> MutexGuard<'_, PendingChannels> {
-        // Each change is a single call.
-        self.pending.lock().unwrap_or_else(PoisonError::into_inner)
+        self.pending.lock()
     }
 
     fn claims(&self) -> MutexGuard<'_, Claims> {
-        // Each change is a single call.
-        self.claims.lock().unwrap_or_else(PoisonError::into_inner)
+        self.claims.lock()
     }
 
     fn fee_changes(&self) -> MutexGuard<'_, FeeChanges> {
-        // Each of its methods is a single insert or remove for a channel.
-        self.fee_changes.lock().unwrap_or_else(PoisonError::into_inner)
+        self.fee_changes.lock()
     }
 
     fn held(&self) -> MutexGuard<'_, HeldMessages> {
-        // Each change is a single push or pop.
-        self.held.lock().unwrap_or_else(PoisonError::into_inner)
+        self.held.lock()
     }
 }
 

@@ -4,10 +4,7 @@
 //! terms under the same id. LDK would then accept terms that nobody has judged. So we accept a request only if all that came
 //! under its id since our last answer had the same terms.
 
-use std::{
-    collections::BTreeMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeMap;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::held_messages::Address;
@@ -15,6 +12,7 @@ use lightning::{
     ln::msgs::{ChannelParameters, OpenChannel},
     types::features::ChannelTypeFeatures,
 };
+use parking_lot::{Mutex, MutexGuard};
 
 /// LDK keeps four requests of a peer. The others are those that it has refused by itself, without telling us.
 const MOST_PER_PEER: usize = 32;
@@ -87,7 +85,6 @@ impl OpenRequests {
     }
 
     fn all(&self) -> MutexGuard<'_, BTreeMap<Address, Asked>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -4,16 +4,12 @@
 //! when it shuts down during a payment. It then stays connected, but ignores the channel until the next connection. So we
 //! disconnect, and the dialer reconnects with growing pauses. LDK still closes the channel if an HTLC reaches its deadline.
 
-use std::{
-    collections::BTreeMap,
-    ops::Deref,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeMap, ops::Deref, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::held_messages::Address;
 use lightning::ln::msgs::{ChannelMessageHandler, ErrorAction, ErrorMessage, MessageSendEvent};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use super::{MessageGate, view::ChannelView};
@@ -67,8 +63,7 @@ impl PeerErrors {
     }
 
     fn errors(&self) -> MutexGuard<'_, BTreeMap<Address, LastError>> {
-        // Each entry changes in a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -9,7 +9,7 @@
 use std::{
     collections::{HashMap, VecDeque},
     mem,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
     time::Duration,
 };
 
@@ -17,6 +17,7 @@ use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, policy_signatures};
 use holdfast_signer_client::RemoteKeys;
 use lightning::ln::msgs::{ChannelUpdate, MessageSendEvent};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::Notify,
     task::block_in_place,
@@ -100,8 +101,7 @@ impl Policies {
     }
 
     fn queue(&self) -> MutexGuard<'_, Queue> {
-        // A policy that is lost halfway is sent again at the next connection.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

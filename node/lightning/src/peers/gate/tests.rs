@@ -35,7 +35,7 @@ struct Manager {
 
 impl ChannelView for Manager {
     fn channels_with(&self, _: &PublicKey) -> Vec<ChannelId> {
-        if *self.state.lock().unwrap() == ClosingState::Unknown { vec![] } else { vec![CHANNEL, OTHER] }
+        if *self.state.lock() == ClosingState::Unknown { vec![] } else { vec![CHANNEL, OTHER] }
     }
 
     fn pending_with(&self, _: &PublicKey) -> Vec<ChannelId> {
@@ -43,7 +43,7 @@ impl ChannelView for Manager {
     }
 
     fn closing_state(&self, _: &PublicKey, _: &ChannelId) -> ClosingState {
-        *self.state.lock().unwrap()
+        *self.state.lock()
     }
 
     fn is_funded(&self, peer: &PublicKey, channel: &ChannelId) -> bool {
@@ -55,7 +55,7 @@ impl ChannelView for Manager {
     }
 
     fn missing_confirmations(&self, _: &PublicKey, _: &ChannelId) -> Option<u32> {
-        *self.missing_confirmations.lock().unwrap()
+        *self.missing_confirmations.lock()
     }
 
     fn unacknowledged_adds(&self, _: &PublicKey, _: &ChannelId) -> bool {
@@ -85,19 +85,19 @@ impl ChannelView for Manager {
         if self.busy.load(Ordering::SeqCst) {
             return Err(APIError::ChannelUnavailable { err: "a monitor update is under way".to_owned() });
         }
-        self.hears.lock().unwrap().push("close");
-        *self.state.lock().unwrap() = ClosingState::Initiated;
+        self.hears.lock().push("close");
+        *self.state.lock() = ClosingState::Initiated;
         Ok(())
     }
 
     fn abandon(&self, _: &PublicKey, _: &ChannelId, _: &str) {
-        self.hears.lock().unwrap().push("abandon");
+        self.hears.lock().push("abandon");
     }
 }
 
 impl BaseMessageHandler for Manager {
     fn get_and_clear_pending_msg_events(&self) -> Vec<MessageSendEvent> {
-        std::mem::take(&mut *self.says.lock().unwrap())
+        std::mem::take(&mut *self.says.lock())
     }
 
     fn peer_disconnected(&self, _: PublicKey) {}
@@ -122,7 +122,7 @@ impl BaseMessageHandler for Manager {
 macro_rules! note {
     ($($name:ident($message:ty)),* $(,)?) => {
         $(fn $name(&self, _: PublicKey, _: $message) {
-            self.hears.lock().unwrap().push(stringify!($name));
+            self.hears.lock().push(stringify!($name));
         })*
     };
 }
@@ -228,7 +228,7 @@ fn setup(state: ClosingState) -> Setup {
 
 impl Setup {
     fn say(&self, event: MessageSendEvent) {
-        self.manager.says.lock().unwrap().push(event);
+        self.manager.says.lock().push(event);
     }
 
     /// Makes durable whatever was encoded by now.
@@ -255,7 +255,7 @@ impl Setup {
 
     /// The messages that the manager received since the last call.
     fn heard(&self) -> Vec<&'static str> {
-        std::mem::take(&mut *self.manager.hears.lock().unwrap())
+        std::mem::take(&mut *self.manager.hears.lock())
     }
 }
 
@@ -316,12 +316,12 @@ fn p2_a_message_waits_for_a_later_commit_and_the_next_ones_of_its_channel_wait_b
 #[test]
 fn p9_a_closing_signed_releases_no_shutdown_before_our_funding_has_its_confirmations() {
     let setup = setup(ClosingState::Open);
-    *setup.manager.missing_confirmations.lock().unwrap() = Some(1);
+    *setup.manager.missing_confirmations.lock() = Some(1);
     setup.gate.handle_shutdown(peer(), &shutdown(CHANNEL));
     setup.gate.handle_closing_signed(peer(), &closing_signed());
     setup.out();
     assert!(setup.heard().is_empty());
-    *setup.manager.missing_confirmations.lock().unwrap() = Some(0);
+    *setup.manager.missing_confirmations.lock() = Some(0);
     setup.out();
     assert_eq!(setup.heard(), ["handle_shutdown"]);
 }
@@ -357,7 +357,7 @@ fn p9_no_connection_passes_a_channel_ready_before_our_funding_signed() {
 #[test]
 fn p7_a_close_that_has_begun_goes_on_without_confirmations() {
     let setup = setup(ClosingState::Negotiating);
-    *setup.manager.missing_confirmations.lock().unwrap() = Some(1);
+    *setup.manager.missing_confirmations.lock() = Some(1);
     setup.gate.handle_closing_signed(peer(), &closing_signed());
     assert_eq!(setup.heard(), ["handle_closing_signed"]);
 }
@@ -427,7 +427,7 @@ fn p7_no_tick_passes_while_a_message_is_completed() {
             let tick = thread::spawn(move || drop(queue.lock_leaving()));
             thread::sleep(Duration::from_millis(20));
             assert!(!tick.is_finished(), "the tick did not wait");
-            *self.tick.lock().unwrap() = Some(tick);
+            *self.tick.lock() = Some(tick);
         }
     }
 
@@ -436,7 +436,7 @@ fn p7_no_tick_passes_while_a_message_is_completed() {
     let gate = MessageGate::with_hooks(setup.manager.clone(), setup.queue.clone(), Box::new(completes.clone()));
     setup.say(updates());
     assert_eq!(gate.get_and_clear_pending_msg_events().len(), 1);
-    let tick = completes.tick.lock().unwrap().take().unwrap();
+    let tick = completes.tick.lock().take().unwrap();
     tick.join().unwrap();
 }
 
@@ -498,10 +498,10 @@ fn unknown_channels_are_not_remembered() {
     assert_eq!(setup.heard(), ["handle_channel_reestablish", "handle_shutdown"]);
     // A channel that is closing is remembered until it is gone.
     let unknown = |channel_id| msgs::ErrorMessage { channel_id, data: "no such channel".to_owned() };
-    *setup.manager.state.lock().unwrap() = ClosingState::Negotiating;
+    *setup.manager.state.lock() = ClosingState::Negotiating;
     setup.gate.handle_error(peer(), &unknown(CHANNEL));
     assert_eq!(setup.gate.finished_closes.channels(), [CHANNEL]);
-    *setup.manager.state.lock().unwrap() = ClosingState::Unknown;
+    *setup.manager.state.lock() = ClosingState::Unknown;
     setup.gate.handle_error(peer(), &unknown(OTHER));
     assert!(setup.gate.finished_closes.channels().is_empty());
 }
@@ -592,7 +592,7 @@ fn a_channel_that_cannot_be_closed_again_at_once_is_closed_later_on_the_same_con
     setup.out();
     assert_eq!(setup.heard(), ["close"]);
     // Once the peer has disconnected, there is nothing to close.
-    *setup.manager.state.lock().unwrap() = ClosingState::Open;
+    *setup.manager.state.lock() = ClosingState::Open;
     setup.manager.busy.store(true, Ordering::SeqCst);
     setup.gate.handle_channel_reestablish(peer(), &reestablish(5));
     setup.gate.peer_disconnected(peer());
@@ -629,7 +629,7 @@ fn a_splice_is_refused_before_ldk_sees_it() {
         require_confirmed_inputs: None,
     };
     gate.handle_splice_init(peer(), &splice);
-    assert!(manager.hears.lock().unwrap().is_empty());
+    assert!(manager.hears.lock().is_empty());
     let out = gate.get_and_clear_pending_msg_events();
     let [MessageSendEvent::HandleError { node_id, action }] = out.as_slice() else { panic!("{out:?}") };
     let msgs::ErrorAction::DisconnectPeerWithWarning { msg } = action else { panic!("{action:?}") };
@@ -671,7 +671,7 @@ fn only_htlcs_of_the_senders_own_channels_reach_the_hook() {
     }
     assert_eq!(looked_into(), 0);
 
-    *setup.manager.state.lock().unwrap() = ClosingState::Open;
+    *setup.manager.state.lock() = ClosingState::Open;
     setup.gate.handle_channel_reestablish(peer(), &reestablish(5));
     let stranger = SecretKey::from_slice(&[2; 32]).unwrap().public_key(&Secp256k1::new());
     setup.gate.handle_update_add_htlc(stranger, &htlc(CHANNEL));

@@ -2,13 +2,11 @@
 //!
 //! A signed update cannot be taken back, so LDK repeats it on each connection until the peer acknowledges it.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::{BTreeMap, BTreeSet};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::held_messages::Address;
+use parking_lot::{Mutex, MutexGuard};
 
 /// One connection can end by chance.
 const REFUSALS: u8 = 2;
@@ -50,8 +48,7 @@ impl Unanswered {
     }
 
     fn updates(&self) -> MutexGuard<'_, BTreeMap<Address, Update>> {
-        // Each entry changes in a single step.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

@@ -4,14 +4,12 @@
 //! LDK later signs, but not the one that the monitor has. So the peer would get a commitment that we cannot punish. An
 //! honest funder sends `channel_ready` only after our signature.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, MutexGuard, PoisonError},
-};
+use std::collections::BTreeSet;
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::held_messages::Address;
 use lightning::ln::msgs::MessageSendEvent;
+use parking_lot::{Mutex, MutexGuard};
 
 use super::view::ChannelView;
 
@@ -43,7 +41,6 @@ impl UnsignedFundings {
     }
 
     fn channels(&self) -> MutexGuard<'_, BTreeSet<Address>> {
-        // Each change is a single call.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

@@ -14,7 +14,7 @@ pub mod entry;
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::{
-        Arc, Mutex, MutexGuard, PoisonError,
+        Arc,
         atomic::{AtomicU64, Ordering},
     },
 };
@@ -29,6 +29,7 @@ use lightning::{
     sign::PeerStorageKey,
     types::features::{InitFeatures, NodeFeatures},
 };
+use parking_lot::{Mutex, MutexGuard};
 use tokio::{sync::Notify, time::Instant};
 
 use self::{
@@ -110,8 +111,7 @@ impl PeerStorage {
     }
 
     fn book(&self) -> MutexGuard<'_, Book> {
-        // Each of its methods leaves it consistent.
-        self.book.lock().unwrap_or_else(PoisonError::into_inner)
+        self.book.lock()
     }
 }
 
@@ -159,7 +159,7 @@ struct Unreadables {
 impl Unreadables {
     fn log(&self, peer: &PublicKey, why: &blob::Unreadable) {
         self.unlogged.fetch_add(1, Ordering::Relaxed);
-        let mut logged = self.logged.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut logged = self.logged.lock();
         if logged.is_none_or(|at| at.elapsed().as_secs() >= 60) {
             *logged = Some(Instant::now());
             let times = self.unlogged.swap(0, Ordering::Relaxed);
