@@ -94,7 +94,7 @@ impl Token {
         let mut kept = self.session.lock();
         let session = kept.take().map_or_else(|| self.log_in(), Ok);
         let done = session.and_then(|session| work(kept.insert(session)));
-        done.map_err(|error| format!("token {}: {error}", self.token_label))
+        done.map_err(|error| format!("PKCS#11 token {}: {error}", self.token_label))
     }
 
     fn log_in(&self) -> Attempt<Session> {

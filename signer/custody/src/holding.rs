@@ -83,7 +83,11 @@ impl fmt::Display for Holding {
             Self::SealedSeed(path) => write!(f, "{}", path.display()),
             Self::Passphrase(path) => write!(f, "its passphrase in {}, if nothing else uses it", path.display()),
             Self::TokenKey { token, label, id } => {
-                write!(f, "key {label}-seal with id {} of token {token}, if it encrypts nothing else", hex::encode(id))
+                write!(
+                    f,
+                    "key {label}-seal with id {} of PKCS#11 token {token}, if it encrypts nothing else",
+                    hex::encode(id)
+                )
             }
             Self::KmsKey(arn) => write!(f, "KMS key {arn}, if it encrypts nothing else"),
             Self::Secret { arn } => write!(f, "secret {arn}, all its versions"),

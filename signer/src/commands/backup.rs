@@ -112,8 +112,8 @@ fn make_shares(config: &Path, args: &Plan) -> Result<(), Failure> {
     }
     if custody.identity_in_token() {
         eprintln!(
-            "holdfast-signer: the key of node {node_id} was made in the token and is not in this backup. Back up the \
-             token and seed.sealed as well: see docs/how-to/custody/pkcs11.md"
+            "holdfast-signer: the key of node {node_id} was made in the PKCS#11 token and is not in this backup. Back \
+             up the token and seed.sealed as well: see docs/how-to/custody/pkcs11.md"
         );
     }
     Ok(())

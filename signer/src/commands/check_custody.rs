@@ -30,8 +30,8 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<(), Failure> {
     let config = SignerConfig::load(&args.config)?;
     let Some(check) = DailyCheck::of(&config.custody, &config.data_dir) else {
-        let why = "only AWS and Vault need this check. A running signer tests a file or a token by itself, and each wrong \
-                   PIN would count towards locking the token: disable holdfast-custody-check.timer";
+        let why = "only AWS and Vault need this check. A running signer tests a file or a PKCS#11 token by itself, and \
+                   each wrong PIN would count towards locking the token: disable holdfast-custody-check.timer";
         return Err(Failure::new(Exit::Config, why));
     };
     let opened = open_seed(&config);

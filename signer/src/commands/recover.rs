@@ -65,7 +65,7 @@ pub fn run(args: &Args) -> Result<(), Failure> {
     let confined = confine(directory.may_go(config.allowed_with_keys()?))?;
 
     if node.id != node.former && keys::prove(&config, &node.former).is_ok() {
-        return Err(Failure::new(Exit::Usage, "the token still has the node key: leave out --as-another-node"));
+        return Err(Failure::new(Exit::Usage, "the PKCS#11 token still has the node key: leave out --as-another-node"));
     }
     let (key, to_seal) = match (keys::prove(&config, &node.id), &node.seed) {
         (Ok(keys), _) => {

@@ -64,7 +64,7 @@ impl SelfRestart {
 
     fn fault(&self, core: &SignerCore) -> Option<String> {
         if core.custody.needs_new_process() {
-            return Some("custody unavailable: the token's library is stuck in a call".into());
+            return Some("custody unavailable: the PKCS#11 token's library is stuck in a call".into());
         }
         let parts = [&self.bitcoind, &self.custody, &self.guard, &self.tls];
         let file = parts.into_iter().find_map(ConfinedFiles::out_of_reach)?;
@@ -77,7 +77,7 @@ impl SelfRestart {
             return Err(why);
         }
         if core.custody.has_refused_pin() {
-            return Err("the token has refused the PIN".into());
+            return Err("the PKCS#11 token has refused the PIN".into());
         }
         if let Some(why) = core.daily_check.as_ref().and_then(DailyCheck::failure) {
             return Err(format!("the daily check of custody has failed: {why}"));

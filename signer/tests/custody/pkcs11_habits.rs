@@ -42,7 +42,7 @@ fn missing_features_are_named_at_init() {
         hsm.untell("lacks");
 
         hsm.tell("no-secp256k1", "");
-        assert!(refusal().contains("the token does not support keys on secp256k1 (CurveNotSupported)"));
+        assert!(refusal().contains("the PKCS#11 token does not support keys on secp256k1 (CurveNotSupported)"));
         hsm.untell("no-secp256k1");
         hsm.tell("no-null-kdf", "");
         let why = refusal();

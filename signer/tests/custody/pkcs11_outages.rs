@@ -219,7 +219,7 @@ fn a_wrong_pin_is_tried_once() {
         token.session().logout().unwrap();
         let before = logins();
         let first = assert_wrong(custody.self_test(), "a wrong PIN");
-        assert!(first.contains("wrong PIN for token one (PinIncorrect)"), "{first}");
+        assert!(first.contains("wrong PIN for PKCS#11 token one (PinIncorrect)"), "{first}");
         for _ in 0..5 {
             let again = assert_wrong(custody.self_test(), "a wrong PIN");
             assert!(again.contains("not tried again until"), "{again}");
@@ -234,7 +234,7 @@ fn a_wrong_pin_is_tried_once() {
         write_private(&token.config.pin_file, "000000");
         let before = logins();
         let opened = subject.open(&node_id);
-        assert!(assert_wrong(opened, "a wrong PIN").contains("wrong PIN for token one"));
+        assert!(assert_wrong(opened, "a wrong PIN").contains("wrong PIN for PKCS#11 token one"));
         assert_eq!(logins(), before + 1);
     });
 }
@@ -280,7 +280,8 @@ fn the_last_try_is_left_to_the_operator() {
         let subject = token.subject();
         let node_id = subject.init().unwrap().identity().public_key();
         let before = hsm.told("logins");
-        for (flags, message) in [("20000", "one more wrong PIN locks it"), ("40000", "the PIN of token one is locked")]
+        for (flags, message) in
+            [("20000", "one more wrong PIN locks it"), ("40000", "the PIN of PKCS#11 token one is locked")]
         {
             hsm.tell("token-flags", flags);
             assert!(assert_wrong(subject.open(&node_id), message).contains(message));

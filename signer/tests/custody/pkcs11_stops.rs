@@ -182,5 +182,5 @@ fn a_signer_whose_library_stays_stuck_exits_to_be_started_again() {
     }
     assert!(began.elapsed() >= Duration::from_secs(240));
     assert_eq!(running.0.wait().unwrap().code(), Some(69));
-    assert!(running.log().contains("the token's library is stuck in a call"));
+    assert!(running.log().contains("the PKCS#11 token's library is stuck in a call"));
 }

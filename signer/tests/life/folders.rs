@@ -9,7 +9,7 @@ use crate::support::{MODULE, Site, stderr};
 fn a_command_that_fails_leaves_no_folder_of_its_own() {
     let site = Site::with_tokens(&[]);
     site.token("absent", "nowhere");
-    site.fails(&["init", "--config", "absent.toml"], 69, "no token has the address");
+    site.fails(&["init", "--config", "absent.toml"], 69, "no PKCS#11 token has the address");
     assert!(!site.path("absent").exists());
 
     // The same for folders above it, and for the target of a move.
@@ -19,12 +19,12 @@ fn a_command_that_fails_leaves_no_folder_of_its_own() {
          token = \"pkcs11:token=nowhere\"\npin_file = \"pin\"\n"
     );
     site.configure("deep", "new/er/est", "regtest", &custody);
-    site.fails(&["rewrap", "--from", "file.toml", "--to", "deep.toml"], 69, "no token has the address");
+    site.fails(&["rewrap", "--from", "file.toml", "--to", "deep.toml"], 69, "no PKCS#11 token has the address");
     assert!(!site.path("new").exists());
 
     // A folder that existed before stays.
     fs::create_dir_all(site.path("new/er")).unwrap();
-    site.fails(&["init", "--config", "deep.toml"], 69, "no token has the address");
+    site.fails(&["init", "--config", "deep.toml"], 69, "no PKCS#11 token has the address");
     assert!(site.path("new/er").exists() && !site.path("new/er/est").exists());
 }
 

@@ -199,7 +199,7 @@ fn a_cloned_token_can_join_and_another_one_cannot() {
     other.token("other", "one");
     other.init("other");
     site.environment = vec![("SOFTHSM2_CONF".into(), other.path("softhsm2.conf").display().to_string())];
-    site.refuses(&join, 69, "the token shows no private key");
+    site.refuses(&join, 69, "the PKCS#11 token shows no private key");
     assert!(!site.path("second/node_id").exists());
 
     site.environment = vec![("SOFTHSM2_CONF".into(), site.path("clone.conf").display().to_string())];

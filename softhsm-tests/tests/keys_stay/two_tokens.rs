@@ -53,7 +53,7 @@ async fn p8_two_signers_do_not_accept_each_others_keys() -> Result<()> {
     for file in ["node_id", "seed.sealed"] {
         fs::copy(bob.data.join(file), alice.data.join(file))?;
     }
-    ensure!(alice.fails_to_start().await?.contains("the token shows no"), "{}", alice.process.log_tail(5));
+    ensure!(alice.fails_to_start().await?.contains("the PKCS#11 token shows no"), "{}", alice.process.log_tail(5));
     fs::write(&node_id, own)?;
     ensure!(alice.fails_to_start().await?.contains("belongs to node"), "{}", alice.process.log_tail(5));
     fs::write(&sealed, own_seed)?;

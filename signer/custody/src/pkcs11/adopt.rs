@@ -65,12 +65,13 @@ fn find(session: &Session, class: ObjectClass, label: &str) -> Result<Option<(Ob
     let key = match session.find_objects(&template)?[..] {
         [] => return Ok(None),
         [key] => key,
-        _ => return Err(CallError::refused(format!("the token has more than one key {label}"))),
+        _ => return Err(CallError::refused(format!("the PKCS#11 token has more than one key {label}"))),
     };
     let id = match &session.get_attributes(key, &[AttributeType::Id])?[..] {
         [Attribute::Id(id)] => id.as_slice().try_into().ok(),
         _ => None,
     };
-    let id = id.ok_or_else(|| CallError::refused(format!("the token's key {label} was not made by Holdfast")))?;
+    let id =
+        id.ok_or_else(|| CallError::refused(format!("the PKCS#11 token's key {label} was not made by Holdfast")))?;
     Ok(Some((key, id)))
 }

@@ -62,7 +62,7 @@ pub fn both(
 ) -> Result<SharedSecret, CallError> {
     let (x, shifted_x) = (derive_x(session, key, point)?, derive_x(session, key, shifted)?);
     let product = point::resolve(&x, &shifted_x, node_id)
-        .ok_or_else(|| CallError::false_answer("the token derived with a key that is not the node's"))?;
+        .ok_or_else(|| CallError::false_answer("the PKCS#11 token derived with a key that is not the node's"))?;
     Ok(point::shared_secret(&product))
 }
 
@@ -85,12 +85,13 @@ pub fn derive_x(session: &Session, key: ObjectHandle, point: &PublicKey) -> Resu
         Attribute::Value(bytes) => Some(Zeroizing::new(bytes)),
         _ => None,
     });
-    let value = value.ok_or_else(|| CallError::refused("the token does not return the value of a derived secret"))?;
+    let value =
+        value.ok_or_else(|| CallError::refused("the PKCS#11 token does not return the value of a derived secret"))?;
     let mut x = X::default();
     // Some tokens omit leading zeros.
     match x.len().checked_sub(value.len()) {
         Some(zeros) => x[zeros..].copy_from_slice(&value),
-        None => return Err(CallError::refused("the token derived more than an x coordinate")),
+        None => return Err(CallError::refused("the PKCS#11 token derived more than an x coordinate")),
     }
     Ok(x)
 }
@@ -135,6 +136,6 @@ pub fn measure(workers: &Workers, node_id: &PublicKey) -> Result<Pace, CustodyEr
     }
     let pace = if double.as_secs_f64() < 0.75 * single.as_secs_f64() { Pace::AtOnce } else { Pace::OneAfterAnother };
     let (single, double) = (single.as_secs_f64() * 1e3, double.as_secs_f64() * 1e3);
-    tracing::info!(?pace, one_after_another_ms = single, at_once_ms = double, "measured the token's ECDH");
+    tracing::info!(?pace, one_after_another_ms = single, at_once_ms = double, "measured the PKCS#11 token's ECDH");
     Ok(pace)
 }

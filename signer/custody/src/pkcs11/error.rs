@@ -56,8 +56,8 @@ impl From<Error> for CallError {
     fn from(error: Error) -> Self {
         match &error {
             Error::Pkcs11(RvError::SessionCount, _) => {
-                let what =
-                    "the token has no session left: other programs hold them, or its limit is lower than it reports";
+                let what = "the PKCS#11 token has no session left: other programs hold them, or its limit is lower \
+                            than it reports";
                 Self { error: CustodyError::Unavailable(what.into()), cure: Cure::AnotherWorker }
             }
             Error::Pkcs11(code, function) if is_refusal(code) => Self::refused(format!("{function}: {}", name(code))),

@@ -53,7 +53,7 @@ pub fn sign(
 ) -> Result<RecoverableSignature, CallError> {
     let raw = session.sign(&Mechanism::Ecdsa, key, digest)?;
     recoverable(&raw, digest, node_id)
-        .ok_or_else(|| CallError::false_answer("the token's signature is not by the node's key"))
+        .ok_or_else(|| CallError::false_answer("the PKCS#11 token's signature is not by the node's key"))
 }
 
 /// Takes r || s as PKCS#11 returns it, and finds the recovery id that leads to `node_id`.

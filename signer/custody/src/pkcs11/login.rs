@@ -33,18 +33,18 @@ pub fn find_token(entered: &Entered<'_>, uri: &TokenUri) -> Result<(Slot, TokenI
     match (tokens.pop(), tokens.len()) {
         (Some(token), 0) => Ok(token),
         (Some(_), others) => {
-            Err(CallError::refused(format!("{} tokens have the address {uri}: add serial= to it", others + 1)))
+            Err(CallError::refused(format!("{} PKCS#11 tokens have the address {uri}: add serial= to it", others + 1)))
         }
         (None, _) if library.get_library_info().is_ok_and(|info| info.manufacturer_id() == "SoftHSM") => {
             Err(CallError::away(match entered.denied_file() {
-                Some(denied) => format!("cannot open the token {uri}; {denied}"),
+                Some(denied) => format!("cannot open the PKCS#11 token {uri}; {denied}"),
                 None => format!(
-                    "no token has the address {uri}; check SOFTHSM2_CONF. If a kill or a power cut has damaged the \
-                     token, restore its folder from your copy"
+                    "no PKCS#11 token has the address {uri}; check SOFTHSM2_CONF. If a kill or a power cut has damaged \
+                     the token, restore its folder from your copy"
                 ),
             }))
         }
-        (None, _) => Err(CallError::away(format!("no token has the address {uri}"))),
+        (None, _) => Err(CallError::away(format!("no PKCS#11 token has the address {uri}"))),
     }
 }
 
@@ -105,8 +105,8 @@ impl Pin {
                     self.is_refused.store(false, Ordering::Relaxed);
                     if is_marked {
                         tracing::warn!(
-                            "the PIN of token {label} includes the byte order mark of {file}, so each start costs one \
-                             failed login: set a PIN without it"
+                            "the PIN of PKCS#11 token {label} includes the byte order mark of {file}, so each start \
+                             costs one failed login: set a PIN without it"
                         );
                     } else {
                         refused.clear();
@@ -121,18 +121,18 @@ impl Pin {
                 Err(e) => return Err(e.into()),
             }
         }
-        Err(CallError::refused(format!("wrong PIN for token {label}{why}")))
+        Err(CallError::refused(format!("wrong PIN for PKCS#11 token {label}{why}")))
     }
 }
 
 fn must_have_tries(token: &TokenInfo) -> Result<(), CallError> {
     let label = token.label();
     if token.user_pin_locked() {
-        return Err(CallError::refused(format!("the PIN of token {label} is locked")));
+        return Err(CallError::refused(format!("the PIN of PKCS#11 token {label} is locked")));
     }
     if token.user_pin_final_try() {
         let why = "one more wrong PIN locks it; log in with another program first, which resets the count";
-        return Err(CallError::refused(format!("not logging in to token {label}: {why}")));
+        return Err(CallError::refused(format!("not logging in to PKCS#11 token {label}: {why}")));
     }
     Ok(())
 }

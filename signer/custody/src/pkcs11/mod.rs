@@ -131,7 +131,7 @@ impl Pkcs11Backend {
         let path = sealed_path(data_dir);
         let sealed = SealedSeed::read(&path, network, node_id)?;
         let Lock::Token(ids) = sealed.header.lock else {
-            let why = format!("sealed seed {} is not sealed by a token", path.display());
+            let why = format!("sealed seed {} is not sealed by a PKCS#11 token", path.display());
             return Err(CustodyError::Wrong(why));
         };
         let access = Access {
@@ -244,14 +244,16 @@ fn on_own_thread<T: Send + 'static>(
             // The caller may have given up.
             let _ = answer.send(begin_write().and_then(|_writing| work(deadline)));
         })
-        .map_err(|e| CustodyError::Unavailable(format!("no thread for the token: {e}")))?;
+        .map_err(|e| CustodyError::Unavailable(format!("no thread for the PKCS#11 token: {e}")))?;
     match answered.recv_timeout(timeout) {
         Ok(result) => {
             // The thread notifies the library when it exits, and the process must not end during that.
             let _ = thread.join();
             result.map_err(|failure| failure.error)
         }
-        Err(_) => Err(CustodyError::Unavailable(format!("the token did not answer within {} s", timeout.as_secs()))),
+        Err(_) => {
+            Err(CustodyError::Unavailable(format!("the PKCS#11 token did not answer within {} s", timeout.as_secs())))
+        }
     }
 }
 

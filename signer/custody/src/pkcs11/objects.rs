@@ -53,9 +53,9 @@ fn find_identity(
     let found = public_key(session, public, label)?;
     match found == *node_id {
         true => Ok(private),
-        false => {
-            Err(CallError::refused(format!("the token's key {label} is node {found}, not the recorded {node_id}")))
-        }
+        false => Err(CallError::refused(format!(
+            "the PKCS#11 token's key {label} is node {found}, not the recorded {node_id}"
+        ))),
     }
 }
 
@@ -93,8 +93,8 @@ fn find(
         [Attribute::Token(true), Attribute::Class(class), Attribute::Label(label.into()), Attribute::Id(id.to_vec())];
     match session.find_objects(&template)?.as_slice() {
         [handle] => Ok(*handle),
-        [] => Err(CallError::away(format!("the token shows no {what} {label} with id {}", hex::encode(id)))),
-        _ => Err(CallError::refused(format!("the token has more than one {what} {label} with one id"))),
+        [] => Err(CallError::away(format!("the PKCS#11 token shows no {what} {label} with id {}", hex::encode(id)))),
+        _ => Err(CallError::refused(format!("the PKCS#11 token has more than one {what} {label} with one id"))),
     }
 }
 
@@ -122,7 +122,7 @@ pub fn public_key(session: &Session, key: ObjectHandle, label: &str) -> Result<P
         Attribute::EcPoint(bytes) => point::decode(bytes),
         _ => None,
     });
-    point.ok_or_else(|| CallError::refused(format!("the token's public key {label} has no point on secp256k1")))
+    point.ok_or_else(|| CallError::refused(format!("the PKCS#11 token's public key {label} has no point on secp256k1")))
 }
 
 type Wanted = (Attribute, &'static str);
@@ -156,6 +156,8 @@ fn check(
     let wrong: Vec<_> = wanted.iter().filter(|(want, _)| !told.contains(want)).map(|(_, why)| *why).collect();
     match wrong.is_empty() {
         true => Ok(()),
-        false => Err(CallError::refused(format!("the token's key {label} is unsuitable: {}", wrong.join(", ")))),
+        false => {
+            Err(CallError::refused(format!("the PKCS#11 token's key {label} is unsuitable: {}", wrong.join(", "))))
+        }
     }
 }

@@ -30,8 +30,8 @@ pub fn change(config: &Pkcs11Custody, new: &Path, deadline: Instant) -> Result<(
     let pin = private_file::read_line(new, "PIN file")?;
     on_clean_stack(|| session.set_pin(&AuthPin::from(old.as_str()), &AuthPin::from(pin.as_str()))).map_err(|error| {
         CallError::refused(format!(
-            "the token does not take the new PIN ({}): choose one that it allows, or set it with the vendor's tool and \
-             repeat this command",
+            "the PKCS#11 token does not take the new PIN ({}): choose one that it allows, or set it with the vendor's \
+             tool and repeat this command",
             CallError::from(error).what()
         ))
     })?;
@@ -42,7 +42,8 @@ pub fn change(config: &Pkcs11Custody, new: &Path, deadline: Instant) -> Result<(
     drop(entered);
     module.restart(generation, deadline).and_then(|()| log_in(&module, config, new, deadline)).map_err(|failure| {
         CallError::away(format!(
-            "cannot confirm that the token has stored the new PIN ({}): keep both PINs, and repeat this command",
+            "cannot confirm that the PKCS#11 token has stored the new PIN ({}): keep both PINs, and repeat this \
+             command",
             failure.what()
         ))
     })

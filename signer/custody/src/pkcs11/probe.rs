@@ -130,10 +130,10 @@ impl Probe {
         let (label, lacking) = (&self.label, lacking.join(", "));
         CallError::refused(match self.through_p11_kit && self.lacking([&ECDH, &UNSEAL_AES]).len() == 2 {
             true => format!(
-                "p11-kit does not pass on {lacking}: before version 0.25 it hides ECDH and AES-GCM, even if token \
-                 {label} has them; use p11-kit 0.26.2 or newer for both client and server"
+                "p11-kit does not pass on {lacking}: before version 0.25 it hides ECDH and AES-GCM, even if PKCS#11 \
+                 token {label} has them; use p11-kit 0.26.2 or newer for both client and server"
             ),
-            false => format!("token {label} lacks {lacking}{hint}"),
+            false => format!("PKCS#11 token {label} lacks {lacking}{hint}"),
         })
     }
 

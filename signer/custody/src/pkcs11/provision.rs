@@ -53,7 +53,8 @@ pub fn provision(
     Pin::new(config.pin_file.clone()).log_in(&entered.library, slot, &session)?;
     let used = objects::labels_in_use(&session, &config.label)?;
     if !used.is_empty() {
-        let why = format!("token {} already holds {}; init never replaces keys", token.label(), used.join(" and "));
+        let why =
+            format!("PKCS#11 token {} already holds {}; init never replaces keys", token.label(), used.join(" and "));
         return Err(CallError::refused(why));
     }
     let mut maker = Maker { session: &session, label: &config.label, made: vec![] };
@@ -72,7 +73,7 @@ pub fn provision(
 fn keys_of(sealed: &SealedSeed) -> Result<TokenKeys, CallError> {
     match sealed.header.lock {
         Lock::Token(keys) => Ok(keys),
-        _ => Err(CallError::refused("the seed is not sealed by a token")),
+        _ => Err(CallError::refused("the seed is not sealed by a PKCS#11 token")),
     }
 }
 
@@ -114,7 +115,7 @@ impl Maker<'_> {
         };
         match *unseal(self.session, key, &sealed)? == *seed {
             true => Ok(sealed),
-            false => Err(CallError::refused("the token does not decrypt what it encrypted")),
+            false => Err(CallError::refused("the PKCS#11 token does not decrypt what it encrypted")),
         }
     }
 
@@ -128,8 +129,9 @@ impl Maker<'_> {
         if let Lookup::Ask { shifted } = point::lookup(&point, &node_id) {
             ecdh::both(self.session, private, &point, &shifted, &node_id).map_err(|failure| {
                 CallError::refused(format!(
-                    "the token does not give the x coordinate of an ECDH (CKM_ECDH1_DERIVE with CKD_NULL), which the \
-                     node key needs: {}; use `init --identity sealed` to derive the node key from the sealed seed",
+                    "the PKCS#11 token does not give the x coordinate of an ECDH (CKM_ECDH1_DERIVE with CKD_NULL), \
+                     which the node key needs: {}; use `init --identity sealed` to derive the node key from the sealed \
+                     seed",
                     failure.what()
                 ))
             })?;
@@ -172,8 +174,11 @@ impl Maker<'_> {
         match objects::destroy(self.session, self.made) {
             0 => failure,
             left => {
-                let why =
-                    format!("{}; {left} keys with the label {} are left in the token", failure.what(), self.label);
+                let why = format!(
+                    "{}; {left} keys with the label {} are left in the PKCS#11 token",
+                    failure.what(),
+                    self.label
+                );
                 CallError::refused(why)
             }
         }
@@ -195,7 +200,7 @@ fn guarded(label: &str, id: &[u8; 16]) -> [Attribute; 6] {
 fn no_such_curve(error: Error) -> CallError {
     match error {
         Error::Pkcs11(code @ (RvError::CurveNotSupported | RvError::DomainParamsInvalid), _) => {
-            CallError::refused(format!("the token does not support keys on secp256k1 ({})", name(&code)))
+            CallError::refused(format!("the PKCS#11 token does not support keys on secp256k1 ({})", name(&code)))
         }
         error => error.into(),
     }

@@ -56,8 +56,8 @@ pub fn seal_aes(
     match nonce.iter().any(|byte| *byte != 0) {
         true => Ok((nonce, ciphertext)),
         false => Err(CallError::refused(
-            "the token refuses our nonce for AES-GCM and does not return its own; if you use p11-kit, which loses that \
-             nonce, set `module` to the vendor's library",
+            "the PKCS#11 token refuses our nonce for AES-GCM and does not return its own; if you use p11-kit, which \
+             loses that nonce, set `module` to the vendor's library",
         )),
     }
 }
@@ -88,7 +88,7 @@ pub fn unseal(session: &Session, key: ObjectHandle, sealed: &SealedSeed) -> Resu
             TokenCipher::AesGcm => unseal_aes(session, key, &aad, sealed),
             TokenCipher::Ecdh { ephemeral } => unseal_ecdh(session, key, ephemeral, &aad, sealed),
         },
-        _ => Err(CallError::refused("the seed is not sealed by a token")),
+        _ => Err(CallError::refused("the seed is not sealed by a PKCS#11 token")),
     }
 }
 

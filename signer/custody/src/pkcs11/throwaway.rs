@@ -34,7 +34,7 @@ pub fn remove(config: &Pkcs11Custody) -> Result<(), CustodyError> {
         }
         match objects::labels_in_use(session, &label)?.as_slice() {
             [] => Ok(()),
-            left => Err(CallError::refused(format!("the token did not destroy {}", left.join(" and ")))),
+            left => Err(CallError::refused(format!("the PKCS#11 token did not destroy {}", left.join(" and ")))),
         }
     })
 }

@@ -188,7 +188,7 @@ impl Workers {
         let handle = thread::Builder::new()
             .name("token".into())
             .spawn(move || run(worker, &place.0))
-            .map_err(|e| CustodyError::Unavailable(format!("no thread for the token: {e}")))?;
+            .map_err(|e| CustodyError::Unavailable(format!("no thread for the PKCS#11 token: {e}")))?;
         Ok(Thread { handle, activity })
     }
 
@@ -337,11 +337,11 @@ impl Worker {
         let token = &self.access.uri;
         match (self.away, failure) {
             (false, Some(failure)) if failure.cure == Cure::Reconnect => {
-                warn!(%token, why = %failure.error, "the token is unavailable");
+                warn!(%token, why = %failure.error, "the PKCS#11 token is unavailable");
                 self.away = true;
             }
             (true, None) => {
-                info!(%token, "the token is available again");
+                info!(%token, "the PKCS#11 token is available again");
                 self.away = false;
             }
             _ => {}
@@ -392,7 +392,7 @@ impl Worker {
 impl Connection {
     /// The handle of the node's key.
     pub fn identity(&self) -> Result<ObjectHandle, CallError> {
-        self.keys.identity.ok_or_else(|| CallError::refused("this token does not hold the node key"))
+        self.keys.identity.ok_or_else(|| CallError::refused("this PKCS#11 token does not hold the node key"))
     }
 
     fn open(access: &Access, entered: &Entered<'_>) -> Result<Self, CallError> {

@@ -130,7 +130,7 @@ fn watch(args: &Args, config: &SignerConfig, trace: Option<&Path>) -> Result<Fin
         |check: &Check| (check.name == "removal" && check.passed) || (check.name == "login" && !check.passed);
     if matches!(config.custody, CustodyConfig::Pkcs11(_)) && !findings.checks.iter().any(is_clean) {
         let label = folder.0.file_name().unwrap_or_default().display();
-        let detail = format!("remove any keys whose labels begin with {label} from the token");
+        let detail = format!("remove any keys whose labels begin with {label} from the PKCS#11 token");
         findings.checks.push(Check { name: "leftovers".into(), passed: false, detail });
     }
     Ok(findings)
