@@ -126,7 +126,7 @@ mod tests {
         assert!(status.is_ok(), "{status:?}");
         let status = shop.handover(v1::HandoverRequest::default()).await.map(drop).unwrap_err();
         let Error::Refused { rule, why } = Error::from(status) else { panic!("not refused") };
-        assert_eq!(rule, Rule::Identity);
+        assert_eq!(rule.name(), "identity");
         assert_eq!(why, "Handover needs the role admin, and operator shop has invoice");
         let text = fixture.metrics.render().unwrap();
         assert!(text.contains("holdfast_api_requests_total{method=\"Handover\",outcome=\"refused\"} 1"), "{text}");

@@ -179,7 +179,7 @@ impl Memory {
                 let key = (change.payment_id, change.direction == Direction::Outbound);
                 match self.payments.get(&key) {
                     Some(PaymentStatus::Pending | PaymentStatus::Held) | None => {
-                        drop(self.payments.insert(key, change.status))
+                        self.payments.insert(key, change.status);
                     }
                     Some(before) if *before == change.status => {}
                     Some(before) => {
