@@ -46,7 +46,12 @@ async fn each_withdrawal_of_a_month_with_a_restore_is_matched_by_its_key() -> Re
     scene.stop_replicas()?;
     let backup = scene.postgres().back_up().await?;
     scene.start_replicas().await?;
-    scene.channels_usable(2).await?;
+    let is_back = async || {
+        let theirs = [alice, bob].map(|peer| peer.channels().iter().all(|channel| channel.is_usable));
+        let ours = scene.channels().await?.iter().all(|channel| channel.usable);
+        Ok(Probe::when(ours && theirs == [true; 2], (), || format!("usable are ours: {ours}, theirs: {theirs:?}")))
+    };
+    scene.wait_for("all three channels to be usable", 3 * PROMPT, is_back).await?;
     scene.settle(bob, &deposit.invoice).await?;
     let lost = scene.ok(&["pay", &alice.invoice(20_000_000, "milk").await?, "--idempotency-key", "payout-3"]);
     scene.whole_payment(text(&lost["payment_id"])).await?;
