@@ -131,7 +131,9 @@ async fn a_scope_lists_what_its_keys_and_offers_give_it_also_after_the_migration
         "SELECT FROM holdfast.scoped_payments WHERE sequence NOT IN (SELECT sequence FROM holdfast.payments)";
     assert!(server.admin().await.query(without_payment, &[]).await.unwrap().is_empty());
 
-    let schema_37 = "DROP TABLE holdfast.scoped_payments;
+    let schema_37 = "DROP TABLE holdfast.scoped_payments, holdfast.block_proofs;
+        ALTER TABLE holdfast.ledger DROP COLUMN idempotency_key CASCADE, DROP COLUMN label CASCADE,
+            DROP COLUMN rebalance CASCADE, DROP COLUMN txid CASCADE;
         DROP FUNCTION holdfast.list_in_scopes, holdfast.scope_payment, holdfast.scope_key CASCADE;
         ALTER TABLE holdfast.payment_keys DROP COLUMN kind CASCADE;
         DELETE FROM holdfast.schema_addition WHERE version >= 38";
