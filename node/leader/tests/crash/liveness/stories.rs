@@ -167,6 +167,7 @@ impl Run<'_> {
             self.note_move("archiving");
             self.replace_hostile_peer();
             self.hostility.points = PointLies::default();
+            self.must_end_forwards();
             // The first blocks end the claims, and only then does LDK begin to count.
             [10, 10, 200, BLOCKS_TO_ARCHIVE].into_iter().for_each(|blocks| self.mine_and_claim(blocks));
             self.open_beside_customer(case);
@@ -230,5 +231,19 @@ impl Run<'_> {
             self.mine_and_claim(3);
         }
         assert_eq!(unended(self), [], "these payments never end");
+    }
+
+    /// Each HTLC of the customer that the peer has left open must end, and the customer's channel must outlive it.
+    ///
+    /// This precedes a leap of many blocks, during which our node could neither claim an HTLC nor fail it back.
+    fn must_end_forwards(&mut self) {
+        for _ in 0..BLOCKS_TO_EXPIRY / 3 {
+            if self.customers_channel().pending_inbound_htlcs.is_empty() {
+                return;
+            }
+            self.mine_and_claim(3);
+        }
+        let unended = self.customers_channel().pending_inbound_htlcs;
+        assert!(unended.is_empty(), "these forwards never end: {unended:?}");
     }
 }
