@@ -3,21 +3,23 @@
 # shellcheck disable=SC2154
 
 stage() { # stage <package> <folder of programs> <prefix, such as ROOT/usr>
-  local name=$1 programs=$2 prefix=$3 service page
+  local name=$1 programs=$2 prefix=$3 service file
   install -D -m 644 -t "$prefix/share/doc/$name" "$repository"/LICENSE-{APACHE,MIT}
   case $name in
-    holdfast-postgres) stage_folder postgres postgres; return ;;
+    holdfast-postgres) stage_with_readme postgres; return ;;
     holdfast-signer)
       stage_folder systemd/examples examples
-      stage_folder pkcs11 pkcs11
+      stage_with_readme pkcs11
       install -D -m 644 -t "$prefix/lib/systemd/system" "$repository"/deploy/systemd/holdfast-custody-check.{service,timer} ;;
     holdfast)
       stage_folder ../docs docs
-      stage_folder monitoring monitoring
+      stage_with_readme monitoring
       rm "$prefix"/share/holdfast/monitoring/*_test.yml
-      # The manual links to these.
-      for page in "$repository"/{SECURITY.md,{deploy/*,node/gateway,proto}/README.md}; do
-        install -D -m 644 "$page" "$prefix/share/holdfast/${page#"$repository"/}"
+      # The manual links to these pages, and to the files that its steps start from.
+      for file in "$repository"/{{CHANGELOG,CONTRIBUTING,SECURITY}.md,{deploy/*,node,node/gateway,proto}/README.md} \
+        "$repository"/deploy/{aws/*.{toml,yaml},{fronts,tor}/*,helm/{examples/*,holdfast/values.yaml}} \
+        "$repository"/deploy/{monitoring/{{alerts,prometheus}.yml,grafana/*},systemd/examples/holdfast-signer.service.d/*}; do
+        install -D -m 644 "$file" "$prefix/share/holdfast/${file#"$repository"/}"
       done
       install -D -m 644 -t "$prefix/lib/systemd/system" "$repository"/deploy/systemd/holdfast-export.{service,timer} ;;
   esac
@@ -33,6 +35,12 @@ stage_folder() { # stage_folder <folder in deploy> <folder in share/holdfast>
   mkdir -p "$prefix/share/holdfast"
   cp -R "$repository/deploy/$1" "$prefix/share/holdfast/$2"
   chmod -R u=rwX,go=rX,a-s "$prefix/share/holdfast/$2"
+}
+
+# The copy lies one level higher than in the sources, so its README's links to the manual must change.
+stage_with_readme() { # stage_with_readme <folder in deploy>
+  stage_folder "$1" "$1"
+  sed -i -E 's|]\(\.\./([a-z])|](../deploy/\1|g; s|]\(\.\./\.\./|](../|g' "$prefix/share/holdfast/$1/README.md"
 }
 
 stage_program() {
