@@ -48,7 +48,7 @@ impl fmt::Display for Obstacle {
             Self::Balance { sendable_msat } => write!(
                 f,
                 "the node can send {sendable_msat}msat now, and too little of it towards the payee for the amount and \
-                 its fees: open a channel, or rebalance"
+                 its fees: open a channel, or rebalance. A peer may also limit the size of your HTLCs"
             ),
             Self::Slots => write!(
                 f,

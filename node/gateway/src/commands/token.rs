@@ -28,9 +28,9 @@ use crate::{
 };
 
 /// How long `list` and `revoke` look for a leader.
-const PATIENCE: Duration = Duration::from_secs(30);
+const LEADER_TIMEOUT: Duration = Duration::from_secs(30);
 /// `new` also works without a node, so it looks for a leader only briefly, and limits the whole attempt.
-const PATIENCE_OF_NEW: Duration = Duration::from_secs(2);
+const BRIEF_LEADER_TIMEOUT: Duration = Duration::from_secs(2);
 const LONGEST_REGISTRATION: Duration = Duration::from_secs(10);
 
 #[derive(clap::Subcommand)]
@@ -186,7 +186,7 @@ impl New {
 
 /// Adds a new macaroon to the node's list.
 fn register(config: &GatewayConfig, key: &TokenKey, token: &Token) -> Result<(), Failure> {
-    let node = Node::new(replicas(config)?, PATIENCE_OF_NEW);
+    let node = Node::new(replicas(config)?, BRIEF_LEADER_TIMEOUT);
     let rights = Rights::issued(token);
     block_on(async {
         let registered = timeout(LONGEST_REGISTRATION, token::list::register(&node, key, &token.id, &rights)).await;

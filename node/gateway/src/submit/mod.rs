@@ -44,8 +44,10 @@ impl Call {
     /// The same for a part of a payment that may cost `all_msat`.
     pub async fn submit_part(&self, call: Spend, msat: u64, all_msat: u64) -> Result<v1::SubmitResponse, Status> {
         let refusal = self.token.payment_limit_msat.filter(|limit_msat| all_msat > *limit_msat).map(|limit_msat| {
-            let reason =
-                format!("this may cost {all_msat}msat with its fee limit, and the macaroon allows {limit_msat}msat");
+            let reason = format!(
+                "this may cost {all_msat}msat with its fee limit, and the macaroon allows {limit_msat}msat: lower the \
+                 amount or the fee limit, or use a macaroon with a higher --max-payment"
+            );
             v1::SubmitRefusal::new(Rule::TokenLimit, reason)
         });
         self.submit_or_refuse(call, msat, refusal).await

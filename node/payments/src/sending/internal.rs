@@ -30,7 +30,9 @@ impl Sending {
         let (sent, hash) = (outgoing.row.clone(), outgoing.row.payment_id);
         let turn = self.receiving.arrivals.turn().await;
         let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
-        let row = row.filter(|row| row.kind == PaymentKind::Bolt11).ok_or_else(|| refused("is not in the database"))?;
+        let row = row
+            .filter(|row| row.kind == PaymentKind::Bolt11)
+            .ok_or_else(|| refused("is not in the database: create a new one"))?;
         let queue = self.calls.queue();
         let preimage = block_in_place(|| {
             queue.with_state(|locked| {
@@ -77,15 +79,15 @@ impl Sending {
     ) -> Result<PaymentPreimage, Error> {
         let hash = row.payment_id;
         if self.receiving.holds.contains(&hash) {
-            return Err(refused("is a hold invoice, which cannot be paid internally"));
+            return Err(refused("is a hold invoice, which cannot be paid internally: create an ordinary one"));
         }
         if row.status != PaymentStatus::Pending || self.receiving.has_just_ended(locked, &hash, turn) {
-            return Err(refused("is paid or cancelled already"));
+            return Err(refused("is paid or cancelled already: look it up before you create a new one"));
         }
         let preimage = self.manager.get_payment_preimage(PaymentHash(hash), secret).ok();
         preimage
             .or_else(|| self.receiving.chosen_preimage(row))
-            .ok_or_else(|| refused("has a preimage that this node does not know"))
+            .ok_or_else(|| refused("has a preimage that this node does not know: create a new one"))
     }
 
     fn must_be_open_until(&self, locked: &CommitLock<'_>, row: &PaymentRow, until_s: u64) -> Result<(), Error> {
@@ -94,7 +96,7 @@ impl Sending {
         let until_s = if is_older && self.restore.is_undecided() { self.receiving.expiry.through_s() } else { until_s };
         match expiry::of_row(row).is_some_and(|at| self.receiving.expiry.has_expired(locked, row.sequence, at, until_s))
         {
-            true => Err(refused("has expired")),
+            true => Err(refused("has expired: create a new one")),
             false => Ok(()),
         }
     }

@@ -55,7 +55,10 @@ impl Budget {
     fn must_fit(&self, limit_msat: u64, msat: u64) -> Result<(), Error> {
         let left_msat = self.left_msat(limit_msat);
         if msat > left_msat {
-            let why = format!("this may cost {msat}msat, and the macaroon has {left_msat}msat left until midnight UTC");
+            let why = format!(
+                "this may cost {msat}msat, and the macaroon has {left_msat}msat left until midnight UTC: wait, or use a \
+                 macaroon with a higher --max-daily"
+            );
             return Err(Error::refused(Rule::TokenBudget, why));
         }
         Ok(())

@@ -16,7 +16,7 @@ use tokio::{
 };
 
 /// How long a gateway's question waits for the signers.
-const PATIENCE: Duration = Duration::from_secs(2);
+const SIGNER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often to look for a new block if no gateway asks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The least and the most time until the next attempt, if the signers are away or behind.
@@ -44,7 +44,7 @@ impl Tip {
                 let _ = timeout(SHORTEST_RETRY, signed.changed()).await;
             }
         };
-        let _ = timeout(PATIENCE, is_current).await;
+        let _ = timeout(SIGNER_TIMEOUT, is_current).await;
         self.newest()
     }
 

@@ -118,7 +118,8 @@ impl Lnd {
 }
 
 fn of_lnd(status: Status) -> Failure {
-    let remedy = "check that it runs and is unlocked, that --address is for gRPC, and that --macaroon is its own";
+    let remedy = "check that it runs and is unlocked, that --address is for gRPC, and that --macaroon is its own \
+                  readonly.macaroon";
     (Exit::Unavailable, format!("LND: {}: {remedy}; nothing has changed", printable(status.message())))
 }
 

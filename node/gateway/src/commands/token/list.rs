@@ -9,7 +9,7 @@ use holdfast_client::{Node, v1};
 use holdfast_ops::exit::Exit;
 use time::{OffsetDateTime, format_description::well_known::Rfc3339};
 
-use super::PATIENCE;
+use super::LEADER_TIMEOUT;
 use crate::{
     commands::{ConfigFile, Failure, block_on, replicas, wrong_config},
     token::{
@@ -26,7 +26,7 @@ pub fn run(file: &ConfigFile) -> Result<String, Failure> {
     let config = file.load()?;
     let key = TokenKey::load(&config.api.token_key).map_err(wrong_config)?;
     let mut revoked = revoked::load(&revoked::folder(&config.api.token_key)).map_err(wrong_config)?;
-    let node = Node::new(replicas(&config)?, PATIENCE);
+    let node = Node::new(replicas(&config)?, LEADER_TIMEOUT);
     let unread = |why: String| (Exit::Unavailable, format!("cannot read the list: {why}"));
     let listed = block_on(async {
         let request = v1::ListRevokedTokensRequest::default();

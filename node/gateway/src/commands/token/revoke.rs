@@ -13,7 +13,7 @@ use holdfast_input::file;
 use holdfast_ops::exit::Exit;
 use zeroize::Zeroizing;
 
-use super::PATIENCE;
+use super::LEADER_TIMEOUT;
 use crate::{
     commands::{ConfigFile, Failure, block_on, replicas, wrong_config},
     token::{TokenKey, id, list, revoked},
@@ -55,7 +55,7 @@ impl Revoke {
             }
         };
         let unfinished = |why: String| format!("{id} {extent}: {why}: try again");
-        let node = Node::new(replicas(&config).map_err(|(exit, why)| (exit, unfinished(why)))?, PATIENCE);
+        let node = Node::new(replicas(&config).map_err(|(exit, why)| (exit, unfinished(why)))?, LEADER_TIMEOUT);
         block_on(async {
             let request = v1::RevokeTokenRequest { token_id: id.clone() };
             let answer = node.call(&request, |mut client, q| async move { client.revoke_token(q).await }).await;

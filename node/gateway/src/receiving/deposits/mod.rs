@@ -37,9 +37,9 @@ use crate::{
 };
 
 /// Later events wait this long for a deposit's proof, and then overtake it.
-const EVENT_PATIENCE: Duration = Duration::from_secs(3);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A list that is still unproven after this time fails.
-const LIST_PATIENCE: Duration = Duration::from_secs(8);
+const LIST_TIMEOUT: Duration = Duration::from_secs(8);
 const FIRST_RETRY: Duration = Duration::from_millis(50);
 /// All subscribers want the same proofs at the same time, so each waits this long for the one that is asking.
 const TURN: Duration = Duration::from_millis(500);
@@ -103,7 +103,7 @@ impl Deposits {
                 Err(_) => verdicts[position] = Verdict::Unproven,
             }
         }
-        let judged = self.judge(leader, &claims, EVENT_PATIENCE).await;
+        let judged = self.judge(leader, &claims, EVENT_TIMEOUT).await;
         for (position, verdict) in positions.into_iter().zip(judged) {
             verdicts[position] = verdict;
         }
@@ -147,9 +147,9 @@ impl Deposits {
             // A failover before the first answer does not count.
             let began = *began.get_or_insert_with(Instant::now);
             let claims = list.claims(answer.clone(), self.pins.network())?;
-            let verdicts = self.judge(leader, &claims, LIST_PATIENCE).await;
+            let verdicts = self.judge(leader, &claims, LIST_TIMEOUT).await;
             let Some(first) = verdicts.iter().position(|verdict| *verdict != Verdict::True) else { return Ok(answer) };
-            if !is_subscription && began.elapsed() >= LIST_PATIENCE {
+            if !is_subscription && began.elapsed() >= LIST_TIMEOUT {
                 let txid = claims[first].txid;
                 let why = format!("the node has not proven that {txid} is mined: call again, or run `holdfast doctor`");
                 return Err(node::status(Error::unavailable(why)));
