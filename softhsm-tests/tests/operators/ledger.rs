@@ -115,9 +115,12 @@ async fn a_job_gets_each_entry_once_and_a_month_adds_up_to_its_closing_balance()
         page = scene.ok(&["ledger", "list", "--limit", "700", "--after", text(&page["cursor"])]);
     }
     assert_eq!(seen, Vec::from_iter((1..=2500).skip_while(|n| hour(*n) < february)));
-    scene.postgres().administer("SELECT holdfast.book('correction', 'outside', 'wallet', 7, '')").await.unwrap();
+    // The two cancel out, or the leader's next check would book a correction of its own.
+    let there_and_back = "SELECT holdfast.book('correction', 'outside', 'wallet', 7, ''),
+        holdfast.book('correction', 'wallet', 'outside', 7, '')";
+    scene.postgres().administer(there_and_back).await.unwrap();
     let page = rest.get(&format!("/holdfast/v1/ledger?after={}", text(&page["cursor"]))).await.unwrap();
-    assert_eq!((amounts(&page), &page["next_page_token"]), (vec![7], &json!("")));
+    assert_eq!((amounts(&page), &page["next_page_token"]), (vec![7, 7], &json!("")));
 
     let first = scene.ok(&["ledger", "list", "--limit", "2", "--after", "0"]);
     let token = text(&first["next_page_token"]);
@@ -135,8 +138,6 @@ async fn a_job_gets_each_entry_once_and_a_month_adds_up_to_its_closing_balance()
         let (status, answer) = rest.call(&format!("GET /holdfast/v1/ledger?{query}"), Value::Null).await.unwrap();
         assert_eq!(status, 400, "{query}: {answer}");
     }
-    // The scene's last check compares the ledger with the wallet.
-    scene.postgres().administer("SELECT holdfast.book('correction', 'wallet', 'outside', 7, '')").await.unwrap();
 }
 
 async fn exports_a_period_with_labels(scene: &Scene) {
