@@ -202,7 +202,6 @@ pub struct Receipt {
 /// A change to rows that people query. The store writes it in the same transaction as the channel state, and writing it
 /// twice is the same as once.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "the largest is also the most common")]
 pub enum Effect {
     Payment(PaymentChange),
     PaymentPart(PaymentPart),
