@@ -295,7 +295,7 @@ async fn p7_a_deposit_survives_200_blocks_without_signers() {
     assert_eq!(confirmed(&gateway, &leader, &deposit).await, Awaited);
     let answer = transactions(leader.listed(&tx));
     let stream = gateway.list(&leader, List::Transactions, true, || ready(Ok(answer.clone())));
-    assert!(timeout(10 * LIST_PATIENCE, stream).await.is_err(), "a stream neither fails nor passes it");
+    assert!(timeout(10 * LIST_TIMEOUT, stream).await.is_err(), "a stream neither fails nor passes it");
     leader.sign();
     assert_eq!(confirmed(&gateway, &leader, &deposit).await, True);
     assert_eq!(listed(&gateway, &leader, List::Transactions, answer).await, Code::Ok);
