@@ -1,8 +1,8 @@
 //! The entries that the database books by itself, and the leader's.
 
 use holdfast_model::{
-    Account, Batch, Direction, Effect, EntryDetails, EntryKind, KeyKind, KvKey, KvWrite, LedgerEntry, PartHop, PaymentChange,
-    PaymentPart, PaymentStatus, Store,
+    Account, Batch, Direction, Effect, EntryDetails, EntryKind, KeyKind, KvKey, KvWrite, LedgerEntry, PartHop,
+    PaymentChange, PaymentPart, PaymentStatus, Store,
 };
 use holdfast_store::postgres::PgReader;
 
