@@ -54,6 +54,14 @@ const EXCEPTIONS: &[Exception] = &[
         allows: |then, now| then.as_str().is_some_and(|then| *now == then.replace("the token ", "the macaroon ")),
         reason: "since 0.10, messages call a token a macaroon",
     },
+    Exception {
+        commit: None,
+        field: "/advice",
+        allows: |then, now| {
+            then.as_str().is_some_and(|then| *now == format!("{then}. A peer may also limit the size of your HTLCs"))
+        },
+        reason: "since 0.10, the advice for a lack of liquidity names one more cause",
+    },
 ];
 
 /// Adds each difference to `found`. Without `values`, only keys, types and the exit code count.
