@@ -21,7 +21,7 @@ use tonic::Status;
 
 use super::{
     convert::{bytes, timestamp, unsigned},
-    proto::lnrpc::{self, htlc_attempt::HtlcStatus, invoice::InvoiceState},
+    proto::lnrpc::{self, InvoiceHtlcState, htlc_attempt::HtlcStatus, invoice::InvoiceState},
 };
 use crate::{contract::decode, gateway::Call, leader::ask, token::TokenKey};
 
@@ -41,13 +41,18 @@ pub trait Listed: Message + Default + Clone {
     fn head(&self) -> v1::ImportedRecord;
     /// The fields that a client books by. Protobuf has no fixed encoding for a map.
     fn sealed(&self) -> Vec<u8>;
-    /// Returns the number of its state, if a newer LND has added that one.
+    /// Returns the number of its state, or of an HTLC's, if a newer LND has added that one.
     fn unknown_state(&self) -> Option<i32>;
     /// Drops secrets and bulk.
     fn trim(&mut self);
 
     /// For one that LND has deleted while it was open.
     fn fail(&mut self);
+
+    /// Whether it has succeeded, but its amount includes an HTLC that the payer can still take back.
+    fn is_settling(&self) -> bool {
+        false
+    }
 
     /// What to show of it if its seal is wrong.
     fn unproven(self) -> Self {
@@ -164,7 +169,15 @@ impl Listed for lnrpc::Invoice {
     }
 
     fn unknown_state(&self) -> Option<i32> {
-        InvoiceState::try_from(self.state).is_err().then_some(self.state)
+        let of_htlc = self.htlcs.iter().map(|htlc| htlc.state).find(|it| InvoiceHtlcState::try_from(*it).is_err());
+        InvoiceState::try_from(self.state).is_err().then_some(self.state).or(of_htlc)
+    }
+
+    fn is_settling(&self) -> bool {
+        let is_open = |htlc: &lnrpc::InvoiceHtlc| {
+            matches!(htlc.state(), InvoiceHtlcState::Accepted | InvoiceHtlcState::PendingSettle)
+        };
+        self.state() == InvoiceState::Settled && self.htlcs.iter().any(is_open)
     }
 
     fn completed(mut self) -> Self {
@@ -411,6 +424,19 @@ mod tests {
         assert_eq!((invoice.head().status(), invoice.unknown_state()), (PaymentStatus::Held, None));
         assert_eq!(lnrpc::Invoice { state: 5, ..invoice }.unknown_state(), Some(5));
         assert_eq!(lnrpc::Payment { status: 5, ..Default::default() }.unknown_state(), Some(5));
+    }
+
+    #[test]
+    fn a_settled_invoice_is_settling_until_its_last_htlc_has_ended() {
+        let with_second_htlc = |state| lnrpc::Invoice {
+            state: InvoiceState::Settled.into(),
+            htlcs: [1, state].map(|state| lnrpc::InvoiceHtlc { state, ..Default::default() }).into(),
+            ..Default::default()
+        };
+        let invoices = [0, 1, 2, 3, 4].map(with_second_htlc);
+        assert_eq!(invoices.each_ref().map(Listed::is_settling), [true, false, false, true, false]);
+        assert!(invoices.iter().all(|invoice| invoice.unknown_state().is_none()));
+        assert_eq!(with_second_htlc(5).unknown_state(), Some(5));
     }
 
     #[test]

@@ -20,7 +20,7 @@ use super::{
 type Definitions = BTreeMap<String, BTreeMap<i64, String>>;
 
 /// `import-lnd` reads these from LND, and stops at a value that it does not know.
-const IMPORTED: [&str; 2] = ["lnrpc.Invoice.InvoiceState", "lnrpc.Payment.PaymentStatus"];
+const IMPORTED: [&str; 3] = ["lnrpc.Invoice.InvoiceState", "lnrpc.InvoiceHTLCState", "lnrpc.Payment.PaymentStatus"];
 
 #[test]
 #[ignore = "needs LND's source: run `make lnd-fields`"]

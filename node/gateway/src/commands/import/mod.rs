@@ -72,7 +72,8 @@ impl Import {
             let began_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed() - CLOCK_MARGIN_S;
             let Open { in_flight: unseen, expired, .. } = Open::read(&node, began_s).await?;
             let page = v1::ImportHistoryRequest { node_id, ..Default::default() };
-            let mut copy = Copy { node: &node, key, page, began_s, unseen, expired, skipped: Vec::new() };
+            let (settling, skipped) = (InFlight::new(), Vec::new());
+            let mut copy = Copy { node: &node, key, page, began_s, unseen, expired, settling, skipped };
             // Before the invoices, so that those include each payment to an offer that is disabled by now.
             let offers = lnd.payable_offers().await?;
             let invoices = copy.list::<lnrpc::Invoice>(&lnd).await?;
@@ -82,7 +83,8 @@ impl Import {
             copy.page.last = true;
             copy.send().await?;
             let deleted = copy.unseen.into_keys().map(|(_, hash)| hash).collect();
-            let open = Open::read(&node, began_s).await?;
+            let mut open = Open::read(&node, began_s).await?;
+            open.in_flight.extend(copy.settling);
             Ok(Report { invoices, payments, open, offers, deleted, skipped: copy.skipped }.text(self.json))
         })
     }
@@ -97,6 +99,8 @@ struct Copy<'a> {
     unseen: InFlight,
     /// The invoices that have expired since the last import, and that LND has not listed yet.
     expired: BTreeMap<String, v1::ImportedRecord>,
+    /// The node stores these as paid, but their amounts can still change at LND.
+    settling: InFlight,
     skipped: Vec<Skipped>,
 }
 
@@ -139,6 +143,9 @@ impl Copy<'_> {
             entry.expire(self.began_s);
             let hash = entry.head().payment_hash;
             self.expired.remove(&hash);
+            if entry.is_settling() {
+                self.settling.insert((T::DIRECTION, hash.clone()), entry.head());
+            }
             match entry.into_records(&self.key) {
                 Ok(more) => {
                     records.extend(more);
