@@ -87,7 +87,8 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     }
     match outcome {
         Ok(mut ended) => {
-            add_routes(&call, &mut ended, is_rebalance).await;
+            // Programs that rebalance book by the route.
+            add_routes(&call, &mut ended, !tells_progress && !is_rebalance).await;
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
         Err(status) if status.code() == Code::AlreadyExists => {
