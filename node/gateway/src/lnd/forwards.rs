@@ -23,14 +23,16 @@ const DAY_S: u64 = 24 * 3600;
 
 pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc::FeeReportResponse, Status> {
     let now_s = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    let mut sums = [1, 7, 30];
-    for days in &mut sums {
-        let since = timestamp(now_s.saturating_sub(*days * DAY_S));
+    let call = &call;
+    let sum = |days: u64| async move {
+        let since = timestamp(now_s.saturating_sub(days * DAY_S));
         let request = v1::ListForwardsRequest { page_size: 1, since, include_totals: true, ..Default::default() };
-        *days = unsigned(ask!(call, list_forwards, request).await?.totals.unwrap_or_default().fee_msat / 1000);
-    }
-    let [day_fee_sum, week_fee_sum, month_fee_sum] = sums;
-    let fees = call.channels(false).await?.into_iter().filter(is_open).map(|channel| lnrpc::ChannelFeeReport {
+        let totals = ask!(call, list_forwards, request).await?.totals;
+        Ok::<u64, Status>(unsigned(totals.unwrap_or_default().fee_msat / 1000))
+    };
+    let (day_fee_sum, week_fee_sum, month_fee_sum, channels) =
+        tokio::try_join!(sum(1), sum(7), sum(30), call.channels(false))?;
+    let fees = channels.into_iter().filter(is_open).map(|channel| lnrpc::ChannelFeeReport {
         chan_id: chan_id(&channel.short_channel_id),
         channel_point: channel.funding_outpoint,
         base_fee_msat: channel.base_fee_msat.into(),
