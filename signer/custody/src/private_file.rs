@@ -48,13 +48,21 @@ pub fn read_line(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
     line(&read(path, what)?, path, what)?.ok_or_else(|| wrong(path, what, "is empty"))
 }
 
+/// Like [`read_line`], for a file that another program keeps up to date.
+pub(crate) fn read_current_line(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
+    current_line(&read(path, what)?, path, what)
+}
+
+/// A program that rewrites the file empties it first, so the next start may succeed.
+fn current_line(saved: &[u8], path: &Path, what: &str) -> Result<SecretText, CustodyError> {
+    line(saved, path, what)?.ok_or_else(|| CustodyError::Unavailable(format!("{what} {} is empty", path.display())))
+}
+
 /// Like [`read_line`]. A second entry is what earlier releases read in the file, if that differs: they kept a byte order
 /// mark. A seed may be sealed with it, or a token may have it in its PIN.
 pub fn readings(path: &Path, what: &str) -> Result<Vec<SecretText>, CustodyError> {
     let saved = read(path, what)?;
-    // A program that rewrites the file empties it first, so the next start may succeed.
-    let empty = || CustodyError::Unavailable(format!("{what} {} is empty", path.display()));
-    let plain = line(&saved, path, what)?.ok_or_else(empty)?;
+    let plain = current_line(&saved, path, what)?;
     let former = std::str::from_utf8(&saved).unwrap_or(plain.as_str());
     let former = former.strip_suffix('\n').unwrap_or(former);
     let former = former.strip_suffix('\r').unwrap_or(former);

@@ -173,7 +173,8 @@ struct Login {
 impl Login {
     fn read(config: &VaultCustody) -> Result<Self, CustodyError> {
         let mut tls = trust::tls(true, config.ca_file.as_deref()).map_err(CustodyError::Wrong)?;
-        let line = |path: &Path, what| private_file::read_line(path, what).map(|line| line.as_str().trim().to_owned());
+        let line =
+            |path: &Path, what| private_file::read_current_line(path, what).map(|line| line.as_str().trim().to_owned());
         let secret = Zeroizing::new(match &config.login {
             VaultLogin::Token { token_file } => bare_token(line(token_file, "token file")?, token_file)?,
             VaultLogin::AppRole { secret_id_file, .. } => line(secret_id_file, "secret id file")?,
