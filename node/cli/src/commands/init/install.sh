@@ -119,7 +119,13 @@ configure() { # configure <program>
   previous=$(cat "$file" 2>/dev/null && echo .) || true
   # The previous configuration cannot open a seed that has moved.
   if [ "$1" = signer ] && has_option --move-seed; then previous=''; fi
-  put_program "$1" /etc/holdfast 0644 0400 "$user"
+  # Whoever knows Vault's role id can lock the signers out.
+  if grep -qE '^[^#]*role_id' "$1.toml"; then
+    put_program "$1" /etc/holdfast 0640 0400 "$user"
+    chown "root:$user" "$file" && chmod 0640 "$file"
+  else
+    put_program "$1" /etc/holdfast 0644 0400 "$user"
+  fi
   # An adopted configuration may use the credential that the unit loads.
   if grep -qE "^[^#]*/run/credentials/$user.service/(pin|postgres)[\"']" "$file"; then return; fi
   install -d "/etc/systemd/system/$user.service.d"
