@@ -131,6 +131,18 @@ impl Machine {
         Ok(())
     }
 
+    /// Like `systemctl restart holdfast-patroni`, whose signal reaches only Patroni. Does not wait.
+    pub fn restart_patroni(&self) -> Result<()> {
+        let is_patroni = |process: &&Running| {
+            fs::read_to_string(format!("/proc/{}/cmdline", process.id))
+                .is_ok_and(|line| line.contains("\0-m\0patroni\0"))
+        };
+        let all = self.processes();
+        let patroni = all.iter().filter(|process| process.name.starts_with("python")).find(is_patroni);
+        patroni.context("Patroni does not run")?.signal(Signal::TERM);
+        Ok(())
+    }
+
     pub fn pids(&self) -> Vec<u32> {
         self.processes().iter().map(|process| process.id).collect()
     }
@@ -209,7 +221,8 @@ fn launch(unit: &Path, companion: Option<&Path>) -> Result<Launch> {
         Some(companion) => setting(companion, "ExecStart=")? + " & ",
         None => String::new(),
     };
-    let init = format!("{background}\"$@\"; exit");
+    // Only a restart ends the command without an error.
+    let init = format!("{background}while \"$@\"; do :; done; exit 1");
     let mut arguments = vec!["--pid", "--ipc", "--mount-proc", "--kill-child"];
     if geteuid().is_root() {
         let user = user.as_str();

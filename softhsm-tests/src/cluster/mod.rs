@@ -44,26 +44,36 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster, and a node with two channels that keeps its state or its guard there. Drop the scene first.
     pub async fn with_node(layout: Layout) -> Result<(Self, Scene)> {
+        Self::new(layout, false)?.and_node().await
+    }
+
+    /// Like [`Self::with_node`], for a cluster that is prepared already.
+    pub async fn and_node(self) -> Result<(Self, Scene)> {
         let builder: Builder = Deployment::builder().counterparties(&["alice", "bob"]).durable(false);
-        let builder = builder.signers(if layout == Layout::Guard { 2 } else { 1 });
+        let builder = builder.signers(if self.layout == Layout::Guard { 2 } else { 1 });
         let scene = Scene::install(builder, Programs::find()?).await?;
         // Without a leader, the scene's last check would panic and hide the error.
-        let cluster = Self::start(layout, &scene).await.inspect_err(|_| scene.skip_last_ledger_check())?;
+        let cluster = self.start(&scene).await.inspect_err(|_| scene.skip_last_ledger_check())?;
         let scene = cluster.explain(scene.open_channels().await)?;
         Ok((cluster, scene))
     }
 
-    async fn start(layout: Layout, scene: &Scene) -> Result<Self> {
-        let mut cluster = Self::new(layout, false)?;
-        if layout == Layout::Node {
-            cluster.set_up(&[])?;
+    async fn start(mut self, scene: &Scene) -> Result<Self> {
+        if self.layout == Layout::Node {
+            self.set_up(&[])?;
         } else {
-            cluster.set_up_slowly().await?;
+            self.set_up_slowly().await?;
         }
-        cluster.serve(scene).await?;
+        self.serve(scene).await?;
         scene.create_keys().await?;
-        cluster.explain(scene.start_holdfast().await)?;
-        Ok(cluster)
+        self.explain(scene.start_holdfast().await)?;
+        Ok(self)
+    }
+
+    /// Runs `pip install` in the Python environment that all machines share.
+    pub fn pip_install(&self, arguments: &[&str]) -> Result<()> {
+        let mut pip = Command::new(self.folder.path().join("patroni/bin/python"));
+        succeed(pip.args(["-m", "pip", "install", "--quiet", "--no-input"]).args(arguments).output()?).map(drop)
     }
 
     /// Waits until the cluster is healthy, and makes it the database of a scene that has no keys yet.

@@ -10,7 +10,7 @@ use std::{
 use holdfast_local::{Outcome, Probe, process::Process, wait::unanswered, web};
 use holdfast_softhsm_tests::{
     Scene, Stream,
-    cluster::{Cluster, Layout, PATIENCE, succeed},
+    cluster::{Cluster, Layout, PATIENCE, script, succeed},
 };
 use rustix::process::Signal;
 
@@ -58,6 +58,42 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
         let secret = fs::read_to_string(cluster.prepared().join(file)).unwrap();
         assert!(cluster.machines.iter().all(|machine| !machine.visible().contains(&secret)), "{file} is visible");
     }
+}
+
+/// Takes the steps of deploy/postgres/README.md, from the Patroni that 0.9 has installed.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: make database-test"]
+async fn p7_an_upgrade_of_patroni_restarts_no_server() {
+    let cluster = Cluster::new(Layout::Node, false).unwrap();
+    cluster.pip_install(&["patroni==4.1.6"]).unwrap();
+    let (cluster, scene) = cluster.and_node().await.unwrap();
+    let first = cluster.healthy().await.unwrap();
+    let primary = &cluster.machines[first];
+    let still_old = || primary.run(&["patroni", "version", "holdfast-node"]).map(|said| said.matches("4.1.6").count());
+    let started = || primary.run(&["sql", "-Atc", "SELECT pg_postmaster_start_time()"]).unwrap();
+    let before = started();
+    let mut stream = flowing(&cluster, &scene).await;
+
+    primary.run(&["patroni", "pause", "--wait"]).unwrap();
+    cluster.pip_install(&["--requirement", script("patroni.txt").get_program().to_str().unwrap()]).unwrap();
+    assert_eq!(still_old().unwrap(), 3);
+    for step in [2, 1, 0] {
+        let machine = &cluster.machines[(first + step) % 3];
+        succeed(machine.set_up(&[]).unwrap()).unwrap();
+        machine.restart_patroni().unwrap();
+        resumes(&cluster, &scene, &mut stream).await;
+    }
+    let all_are_new = async || {
+        let said = primary.run(&["patroni", "version", "holdfast-node"]).map_err(unanswered)?;
+        Ok(Probe::when(said.matches("PostgreSQL").count() == 3 && !said.contains("4.1.6"), (), || said))
+    };
+    cluster.explain(scene.wait_for("all machines to report the new version", PATIENCE, all_are_new).await).unwrap();
+    primary.run(&["patroni", "resume", "--wait"]).unwrap();
+    assert_eq!((cluster.healthy().await.unwrap(), started()), (first, before));
+
+    primary.kill_postgres().unwrap();
+    resumes(&cluster, &scene, &mut stream).await;
+    cluster.explain(stream.finish(&scene).await).unwrap();
 }
 
 /// Prints the pauses that docs/explanation/leadership.md reports. `HOLDFAST_ROUNDS` repeats the faults.
