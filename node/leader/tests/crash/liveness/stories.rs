@@ -233,17 +233,19 @@ impl Run<'_> {
         assert_eq!(unended(self), [], "these payments never end");
     }
 
-    /// Each HTLC of the customer that the peer has left open must end, and the customer's channel must outlive it.
+    /// Each HTLC from or to the customer that the peer has left open must end, and the customer's channel must outlive it.
     ///
     /// This precedes a leap of many blocks, during which our node could neither claim an HTLC nor fail it back.
     fn must_end_forwards(&mut self) {
         for _ in 0..BLOCKS_TO_EXPIRY / 3 {
-            if self.customers_channel().pending_inbound_htlcs.is_empty() {
+            let channel = self.customers_channel();
+            if channel.pending_inbound_htlcs.is_empty() && channel.pending_outbound_htlcs.is_empty() {
                 return;
             }
             self.mine_and_claim(3);
         }
-        let unended = self.customers_channel().pending_inbound_htlcs;
-        assert!(unended.is_empty(), "these forwards never end: {unended:?}");
+        let channel = self.customers_channel();
+        let unended = (channel.pending_inbound_htlcs, channel.pending_outbound_htlcs);
+        assert_eq!(unended, (vec![], vec![]), "these forwards never end");
     }
 }
