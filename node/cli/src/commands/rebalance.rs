@@ -69,10 +69,11 @@ impl Rebalance {
             return Err(Failure::new(Exit::Usage, "the amount and --max-step must be above zero"));
         }
         let (from, to) = (self.from.id(cluster).await?, self.to.id(cluster).await?);
-        let route = route(cluster, &from, &to).await?;
+        let (route, has_one_peer) = route(cluster, &from, &to).await?;
         let purpose = format!("rebalance of {amount_msat}msat from {from} to {to}");
         let key = once.stored_key(cluster, &Spellings::new(purpose.clone())).await?;
-        let steps = Steps { cluster, key, purpose, route, label, retry_for, max_step_msat, wait: self.wait };
+        let steps =
+            Steps { cluster, key, purpose, route, has_one_peer, label, retry_for, max_step_msat, wait: self.wait };
         let max_fee_msat = max_fee.map_or(default_max_fee_msat(amount_msat), |fee| fee.msat.unsigned_abs());
         let mut progress = Progress { amount_msat, max_fee_msat, ..Progress::default() };
         match steps.take_all(&mut progress).await {
@@ -83,7 +84,8 @@ impl Rebalance {
 }
 
 /// A route can name only the last peer, so this warns if that peer could choose another channel.
-async fn route(cluster: &Cluster, from: &str, to: &str) -> Result<v1::RouteLimits, Failure> {
+/// Also returns whether both channels have that peer.
+async fn route(cluster: &Cluster, from: &str, to: &str) -> Result<(v1::RouteLimits, bool), Failure> {
     if from == to {
         return Err(Failure::new(Exit::Usage, "--from and --to must name different channels"));
     }
@@ -95,13 +97,13 @@ async fn route(cluster: &Cluster, from: &str, to: &str) -> Result<v1::RouteLimit
                 .hint("`holdfast channel list` shows the ids")
         })
     };
-    peer_of(from)?;
-    let last_node_id = peer_of(to)?;
-    if channels.iter().filter(|it| it.counterparty == last_node_id && it.channel_id != from).count() > 1 {
+    let (first_node_id, last_node_id) = (peer_of(from)?, peer_of(to)?);
+    let has_one_peer = first_node_id == last_node_id;
+    if channels.iter().filter(|it| it.counterparty == last_node_id).count() > 1 {
         let message = format!("the peer of {to} has several channels, and the money may return through any of them");
         tell(cluster, &message, &json!({ "note": { "message": message } }));
     }
-    Ok(v1::RouteLimits { first_channel_ids: vec![from.to_owned()], last_node_id, ..Default::default() })
+    Ok((v1::RouteLimits { first_channel_ids: vec![from.to_owned()], last_node_id, ..Default::default() }, has_one_peer))
 }
 
 /// Makes and finds the payments of one rebalance.
@@ -111,6 +113,8 @@ struct Steps<'a> {
     /// The description of each step's invoice begins with this.
     purpose: String,
     route: v1::RouteLimits,
+    /// If both channels have the same peer, it may send a step back the way that it came.
+    has_one_peer: bool,
     label: String,
     retry_for: Option<Duration>,
     max_step_msat: u64,
@@ -123,7 +127,9 @@ impl Steps<'_> {
         while progress.left_msat() > 0 {
             number += 1;
             match self.earlier(number).await? {
-                Some(payment) if payment.status() == PaymentStatus::Succeeded => self.count(progress, &payment),
+                Some(payment) if payment.status() == PaymentStatus::Succeeded => {
+                    self.count(number, progress, &payment).await?;
+                }
                 Some(_failed) => {}
                 None => self.take(number, progress).await?,
             }
@@ -179,12 +185,19 @@ impl Steps<'_> {
             Err(failure) if is_of_key(&failure) => self.earlier(number).await?.ok_or(failure)?,
             paid => paid?,
         };
-        match payment.status() {
-            PaymentStatus::Succeeded => self.count(progress, &payment),
+        let moved_msat = match payment.status() {
+            PaymentStatus::Succeeded => self.count(number, progress, &payment).await?,
             PaymentStatus::Failed => return Err(failed(number, &payment)),
             _ => return Err(under_way(number, &payment)),
+        };
+        self.wait_for_return(number, &payment, &before).await?;
+        if moved_msat == 0 {
+            let message = format!("step {number} has moved nothing: the peer has returned it through --from");
+            return Err(
+                Failure::new(Exit::PaymentFailed, message).hint("the peer may choose the other channel next time")
+            );
         }
-        self.wait_for_return(number, &payment, &before).await
+        Ok(())
     }
 
     async fn pay(&self, number: u32, step: Step) -> Result<v1::Payment, Failure> {
@@ -254,11 +267,33 @@ impl Steps<'_> {
         status.await.map_err(signer::failure)
     }
 
-    fn count(&self, progress: &mut Progress, payment: &v1::Payment) {
-        progress.moved_msat += payment.amount_msat().unsigned_abs();
+    /// Returns what the step has moved.
+    async fn count(&self, number: u32, progress: &mut Progress, payment: &v1::Payment) -> Result<u64, Failure> {
+        let parts = if self.has_one_peer { self.arrived_parts(number, payment).await? } else { Vec::new() };
+        let moved_msat = moved_msat(payment, &parts, &self.route.first_channel_ids);
+        progress.moved_msat += moved_msat;
         progress.fee_msat += payment.fee_msat().unsigned_abs();
         progress.step_count += 1;
         tell(self.cluster, &progress.text(), &json!({ "progress": progress.json(&self.key) }));
+        Ok(moved_msat)
+    }
+
+    /// The incoming side of a step succeeds a little later than the outgoing one, and only then has its parts.
+    async fn arrived_parts(&self, number: u32, sent: &v1::Payment) -> Result<Vec<v1::PaymentPart>, Failure> {
+        let began = Instant::now();
+        let (payment_id, direction) = (sent.payment_id.clone(), v1::PaymentDirection::Inbound.into());
+        let request = v1::GetPaymentRequest { payment_id, direction, ..Default::default() };
+        loop {
+            let call = async |mut c: Client| c.get_payment(request.clone()).await;
+            let received = self.cluster.on_leader(Call::Quick(None), call).await?;
+            if received.status() == PaymentStatus::Succeeded {
+                return Ok(received.parts);
+            }
+            if began.elapsed() >= self.wait {
+                return Err(under_way(number, sent));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
     }
 
     fn key_of(&self, number: u32) -> String {
@@ -269,6 +304,12 @@ impl Steps<'_> {
     fn description(&self, number: u32) -> String {
         format!("{}, step {}", self.purpose, self.key_of(number))
     }
+}
+
+/// Money that has arrived through the channel that it left has not moved.
+fn moved_msat(sent: &v1::Payment, arrived: &[v1::PaymentPart], from: &[String]) -> u64 {
+    let returned = arrived.iter().filter(|part| from.contains(&part.channel_id));
+    sent.amount_msat().unsigned_abs().saturating_sub(returned.map(|part| part.amount_msat.unsigned_abs()).sum())
 }
 
 /// Returns the most that a step may cost with its fee limit. It leaves half of the daily allowance to other payments.
@@ -305,7 +346,9 @@ impl Progress {
     /// is left of the fee limit.
     fn next_step(&self, room_msat: u64, max_step_msat: u64) -> Option<Step> {
         let left_msat = self.left_msat();
-        let fees_msat = self.max_fee_msat.saturating_sub(self.fee_msat);
+        // A generous fee limit must not crowd the amount out of the steps, which would then shrink without end.
+        let most_fees_msat = left_msat.max(room_msat.saturating_sub(left_msat));
+        let fees_msat = self.max_fee_msat.saturating_sub(self.fee_msat).min(most_fees_msat);
         let cost_msat = left_msat.saturating_add(fees_msat);
         if room_msat < cost_msat.min(LEAST_ROOM_MSAT) {
             return None;
@@ -387,6 +430,34 @@ mod tests {
         }
         let large = Progress { amount_msat: 3_000_000_000, ..Progress::default() };
         assert_eq!([0, LEAST_ROOM_MSAT - 1].map(|room_msat| large.next_step(room_msat, u64::MAX)), [None, None]);
+    }
+
+    #[test]
+    fn a_generous_fee_limit_at_most_doubles_the_steps() {
+        for (amount_msat, step_count) in [(100_000_000, 1), (3_000_000_000, 10)] {
+            let mut progress = Progress { amount_msat, max_fee_msat: 100_000_000_000, ..Progress::default() };
+            for _ in 0..step_count {
+                let step = progress.next_step(625_000_000, u64::MAX).unwrap();
+                assert!(step.amount_msat + step.max_fee_msat <= 625_000_000, "{step:?}");
+                progress.moved_msat += step.amount_msat;
+                progress.fee_msat += 1000;
+            }
+            assert_eq!(progress.moved_msat, amount_msat);
+        }
+    }
+
+    #[test]
+    fn a_part_that_returns_through_the_first_channel_has_not_moved() {
+        let part = |channel: &str, amount_msat| v1::PaymentPart {
+            channel_id: channel.into(),
+            amount_msat,
+            ..Default::default()
+        };
+        let sent = v1::Payment { amount_msat: Some(900), ..Default::default() };
+        let moved = |arrived: &[v1::PaymentPart]| moved_msat(&sent, arrived, &["from".into()]);
+        assert_eq!(moved(&[part("to", 900)]), 900);
+        assert_eq!(moved(&[part("to", 200), part("from", 700)]), 200);
+        assert_eq!(moved(&[part("from", 900)]), 0);
     }
 
     #[test]
