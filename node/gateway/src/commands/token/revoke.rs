@@ -68,10 +68,6 @@ impl Revoke {
     }
 
     fn read_macaroon(&self) -> Result<Zeroizing<Vec<u8>>, Failure> {
-        let read = |source: &mut dyn Read| {
-            let mut bytes = Zeroizing::new(Vec::with_capacity(file::SECRET));
-            source.take(file::SECRET as u64).read_to_end(&mut bytes).map(|_| bytes)
-        };
         if let Some(path) = &self.file {
             let bytes = File::open(path).and_then(|mut opened| read(&mut opened));
             return bytes.map_err(|error| (Exit::NoInput, format!("cannot read {}: {error}", path.display())));
@@ -85,6 +81,15 @@ impl Revoke {
             Err(error) => Err((Exit::NoInput, format!("cannot read stdin: {error}"))),
         }
     }
+}
+
+/// Refuses a long input, because its unread rest could have the macaroon that must be revoked.
+fn read(source: &mut dyn Read) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut bytes = Zeroizing::new(Vec::with_capacity(file::SECRET + 1));
+    if source.take(file::SECRET as u64 + 1).read_to_end(&mut bytes)? > file::SECRET {
+        return Err(io::Error::other("it is larger than 64 KiB, so nothing is revoked: pass only the macaroon"));
+    }
+    Ok(bytes)
 }
 
 /// Returns the id of the one macaroon in `input`: in bytes, or as a word in hex or Base64 among a client's settings.
@@ -141,6 +146,12 @@ mod tests {
             assert_eq!(id_in(&form, &key(1)).unwrap(), "shop-1");
             assert_eq!(id_in(&form, &key(2)).unwrap_err().0, Exit::Data);
         }
+    }
+
+    #[test]
+    fn an_input_is_read_whole_or_refused() {
+        let length = |bytes| read(&mut io::repeat(b'#').take(bytes)).map(|read| read.len()).ok();
+        assert_eq!([65_536, 65_537].map(length), [Some(65_536), None]);
     }
 
     #[test]
