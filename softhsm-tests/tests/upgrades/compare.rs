@@ -56,6 +56,16 @@ const EXCEPTIONS: &[Exception] = &[
     },
     Exception {
         commit: None,
+        field: "/message",
+        allows: |then, now| {
+            let remedy = "lower the amount or the fee limit, or use a macaroon with a higher --max-payment";
+            then.as_str()
+                .is_some_and(|then| *now == format!("{}: {remedy}", then.replace("the token ", "the macaroon ")))
+        },
+        reason: "since 0.10, the refusal by a macaroon's limit names its remedy",
+    },
+    Exception {
+        commit: None,
         field: "/advice",
         allows: |then, now| {
             then.as_str().is_some_and(|then| *now == format!("{then}. A peer may also limit the size of your HTLCs"))
