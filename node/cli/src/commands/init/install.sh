@@ -111,21 +111,24 @@ review_service() { # review_service <program>
   done < <(setting "$(effective "$1")" 'bitcoind[.0-9]*cookie_file')
 }
 
+# Whoever knows Vault's role id can lock the signers out.
+has_role_id() { grep -qE '^[^#]*role_id' "$1"; }
+
 configure() { # configure <program>
-  local user=holdfast-$1 file=/etc/holdfast/$1.toml
+  local user=holdfast-$1 file=/etc/holdfast/$1.toml mode=0644 copy
   [ -d /etc/holdfast ] || install -d -m 0755 /etc/holdfast
   [ -d "/etc/holdfast/$1" ] || install -d -m 0750 -g "$user" "/etc/holdfast/$1"
   # With its last line end, so that an adopted file keeps its checksum.
   previous=$(cat "$file" 2>/dev/null && echo .) || true
   # The previous configuration cannot open a seed that has moved.
   if [ "$1" = signer ] && has_option --move-seed; then previous=''; fi
-  # Whoever knows Vault's role id can lock the signers out.
-  if grep -qE '^[^#]*role_id' "$1.toml"; then
-    put_program "$1" /etc/holdfast 0640 0400 "$user"
-    chown "root:$user" "$file" && chmod 0640 "$file"
-  else
-    put_program "$1" /etc/holdfast 0644 0400 "$user"
-  fi
+  if has_role_id "$1.toml"; then mode=0640; fi
+  put_program "$1" /etc/holdfast $mode 0400 "$user"
+  for copy in "$file"*; do
+    has_role_id "$copy" || continue
+    chown "root:$user" "$copy"
+    chmod 0640 "$copy"
+  done
   # An adopted configuration may use the credential that the unit loads.
   if grep -qE "^[^#]*/run/credentials/$user.service/(pin|postgres)[\"']" "$file"; then return; fi
   install -d "/etc/systemd/system/$user.service.d"

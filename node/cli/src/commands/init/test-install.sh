@@ -177,6 +177,13 @@ only_aws_and_vault_get_the_daily_check() {
   rm /timers
 }
 
+others_read_no_role_id_in_a_kept_file_or_a_backup() {
+  echo 'role_id = "old"' | tee -a signer.toml >signer.toml.~1~
+  chmod 0644 signer.toml*
+  renews
+  [ "$(stat --format %a signer.toml signer.toml.~1~ node.toml | xargs)" = '640 640 644' ]
+}
+
 a_rotation_restarts_nothing_and_is_never_undone() {
   renews
   rm /restarts
@@ -238,7 +245,8 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
 [ ! -e /all ] || checks+=(nothing_is_weakened_unless_you_say_so a_rotation_restarts_nothing_and_is_never_undone
   an_old_kernel_is_named_before_anything_is_installed the_databases_authority_rotates_beside_a_kept_configuration
   a_change_that_nothing_reviews_counts_as_weaker only_moving_the_seed_changes_its_custody
-  no_step_of_the_authority_is_skipped_unless_you_say_so only_aws_and_vault_get_the_daily_check)
+  no_step_of_the_authority_is_skipped_unless_you_say_so only_aws_and_vault_get_the_daily_check
+  others_read_no_role_id_in_a_kept_file_or_a_backup)
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]
