@@ -63,7 +63,7 @@ async fn p7_payments_continue_when_the_primary_is_killed() {
 /// Takes the steps of deploy/postgres/README.md, from the Patroni that 0.9 has installed.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow: make database-test"]
-async fn p7_an_upgrade_of_patroni_restarts_no_server() {
+async fn p7_an_upgrade_of_patroni_keeps_the_primary_running() {
     let cluster = Cluster::new(Layout::Node, false).unwrap();
     cluster.pip_install(&["patroni==4.1.6"]).unwrap();
     let (cluster, scene) = cluster.and_node().await.unwrap();
