@@ -8,7 +8,7 @@ use std::{
 use futures::{FutureExt, StreamExt, future::BoxFuture, stream::BoxStream};
 use holdfast_client::Patience;
 use holdfast_proto::roles::OperatorRole;
-use hyper::{HeaderMap, body::Bytes};
+use hyper::{HeaderMap, body::Bytes, header::HeaderName};
 use prost::Message;
 use prost_reflect::MethodDescriptor;
 use tokio::{
@@ -148,7 +148,8 @@ impl Method {
         let now = Instant::now();
         let arrival = (now, gateway.clock.before(now, Default::default()));
         let admitted = gateway.access.admit(headers, self.descriptor.name(), self.role).await;
-        let admitted = admitted.and_then(|admitted| refuse_key(self, headers).map(|()| admitted));
+        let admitted =
+            admitted.and_then(|admitted| refuse_key(self, headers.keys().map(HeaderName::as_str)).map(|()| admitted));
         let (token, open) =
             admitted.inspect_err(|status| gateway.metrics.answered(&self.descriptor, status.code(), None))?;
         // LND's clients have no idempotency key with which they could ask again.

@@ -13,7 +13,7 @@ use bitcoin::{
 };
 use holdfast_client::v1::{self, OwnedKind, PaymentDirection, event::Subject};
 use holdfast_input::value::pasted;
-use holdfast_proto::{error::Error, node, scope::Scope};
+use holdfast_proto::{error::Error, node, rule::Rule, scope::Scope};
 use hyper::body::Bytes;
 use prost_reflect::{DynamicMessage, Value};
 use tonic::{Code, Status};
@@ -57,10 +57,11 @@ type Thing = (OwnedKind, String);
 
 impl Call {
     /// Puts the token's scope before an idempotency key, unless it is there already.
-    pub fn scope_key(&self, kind: OwnedKind, key: &mut String) {
+    pub fn scope_key(&self, kind: OwnedKind, key: &mut String) -> Result<(), Status> {
         if let Some(scope) = &self.token.scope {
-            *key = scope.key(kind, key);
+            *key = scoped_key(scope, kind, key).map_err(node::status)?;
         }
+        Ok(())
     }
 
     /// The same for the key in a request. Calls that spend get theirs earlier, with their order.
@@ -78,7 +79,7 @@ impl Call {
         let request = descriptor.and_then(|descriptor| DynamicMessage::decode(descriptor, request).ok());
         let mut request = request.ok_or_else(|| Status::internal(format!("cannot read a request of {method}")))?;
         if let Some(Value::String(key)) = request.get_field_by_name_mut("idempotency_key") {
-            self.scope_key(kind, key);
+            self.scope_key(kind, key)?;
         }
         Ok(encode(&request))
     }
@@ -104,6 +105,19 @@ impl Call {
         Scoped { call: self, scope }.retain(&mut entries, subject).await?;
         Ok(entries)
     }
+}
+
+/// A hash would hide from the node that the key has the prefix of the other rail, on which it may have paid.
+fn scoped_key(scope: &Scope, kind: OwnedKind, key: &str) -> Result<String, Error> {
+    let scoped = scope.key(kind, key);
+    let rails = [OwnedKind::Spend, OwnedKind::Transaction];
+    if rails.contains(&kind) && !scoped.ends_with(key) && rails.iter().any(|rail| key.starts_with(&scope.prefix(*rail)))
+    {
+        let why = "this idempotency key has the prefix of the other kind of payment, Lightning or on-chain. Nothing more \
+                   is paid: look that one up, with GetPayment or GetWithdrawal, before you refund or pay under a new key";
+        return Err(Error::may_be_done(Rule::KeyInUse, why));
+    }
+    Ok(scoped)
 }
 
 pub struct Scoped<'a> {
@@ -310,5 +324,26 @@ fn on_chain(reference: &str) -> Thing {
     match reference.parse::<Txid>() {
         Ok(txid) => (OwnedKind::Transaction, hex::encode(txid.to_byte_array())),
         Err(_) => address(reference),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_with_the_other_rails_prefix_is_never_hashed() {
+        let scope: Scope = "shop".parse().unwrap();
+        for (own, other) in [(OwnedKind::Spend, OwnedKind::Transaction), (OwnedKind::Transaction, OwnedKind::Spend)] {
+            for (length, fits) in [(216, true), (217, false)] {
+                let key = scope.prefix(own) + &"k".repeat(length);
+                assert_eq!(scoped_key(&scope, own, &key), Ok(key.clone()));
+                match scoped_key(&scope, other, &key) {
+                    Ok(scoped) => assert!(fits && scoped.ends_with(&key), "{scoped}"),
+                    Err(error) => assert!(!fits && matches!(error, Error::MayBeDone { rule: Rule::KeyInUse, .. })),
+                }
+            }
+            assert!(scoped_key(&scope, own, &"k".repeat(256)).is_ok());
+        }
     }
 }

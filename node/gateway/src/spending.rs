@@ -128,8 +128,7 @@ impl Call {
         if key.is_empty() {
             *key = new_key()?;
         }
-        self.scope_key(kind, key);
-        Ok(())
+        self.scope_key(kind, key)
     }
 
     /// An order counts only once a replica shows it to a signer, and it leaves the gateway only with its request.

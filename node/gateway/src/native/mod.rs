@@ -228,7 +228,7 @@ async fn list_withdrawals(
 
 async fn bump(call: Call, mut request: v1::BumpTransactionRequest) -> Result<v1::BumpTransactionResponse, Status> {
     call.must_be_unlimited("raise the fee of a transaction")?;
-    call.scope_key(v1::OwnedKind::Transaction, &mut request.idempotency_key);
+    call.scope_key(v1::OwnedKind::Transaction, &mut request.idempotency_key)?;
     let key = clients_key(&mut request.idempotency_key)?;
     call.sign_terms(terms::once(&key, terms::fee(request.fee_rate_sat_per_vb)), &mut request.order).await?;
     ask!(call, bump_transaction, request).await

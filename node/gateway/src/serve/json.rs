@@ -2,7 +2,7 @@
 
 use hyper::body::Bytes;
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, Kind, MessageDescriptor, SerializeOptions};
+use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor, SerializeOptions};
 use serde_json::{Map, Value};
 use tonic::Status;
 
@@ -40,6 +40,24 @@ impl Request {
 
     /// Sets a field from a URL, or adds to a list. Dots in `path` lead into messages.
     pub fn set(&mut self, path: &str, text: &str) -> Result<(), Status> {
+        if self.is_strict && self.has_other(path, text) {
+            return Err(misuse(path, "is given twice, with different values: send only one"));
+        }
+        self.replace(path, text)
+    }
+
+    fn has_other(&self, name: &str, text: &str) -> bool {
+        let Some(field) = field(&self.descriptor, name).filter(|field| !field.is_list()) else { return false };
+        let mut given = [field.name(), field.json_name()].into_iter().filter_map(|name| self.fields.get(name));
+        given.any(|value| match value {
+            Value::Null => false,
+            Value::String(given) => !given.is_empty() && given != text,
+            other => text.parse::<Value>().ok().as_ref() != Some(other),
+        })
+    }
+
+    /// Like [`set`](Self::set), but it overrides a value that the field has.
+    pub fn replace(&mut self, path: &str, text: &str) -> Result<(), Status> {
         match set(&self.descriptor, &mut self.fields, path, text) {
             None if self.is_strict => Err(misuse(path, "is not a parameter of this call")),
             _ => Ok(()),
@@ -61,11 +79,16 @@ impl Request {
     }
 }
 
+fn field(message: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
+    message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name))
+}
+
 fn set(message: &MessageDescriptor, fields: &mut Map<String, Value>, path: &str, text: &str) -> Option<()> {
     // A key of a map follows in brackets.
     let (name, rest) = path.split_once(['.', '[']).map_or((path, None), |(name, rest)| (name, Some(rest)));
-    let field = message.get_field_by_name(name).or_else(|| message.get_field_by_json_name(name))?;
-    let slot = fields.entry(field.name()).or_insert(Value::Null);
+    let field = field(message, name)?;
+    let name = if fields.contains_key(field.json_name()) { field.json_name() } else { field.name() };
+    let slot = fields.entry(name).or_insert(Value::Null);
     let value = match (field.kind(), rest) {
         (Kind::Message(inner), Some(rest)) if !field.is_list() => {
             *slot = Value::Object(slot.as_object().cloned().unwrap_or_default());

@@ -16,11 +16,13 @@ use crate::methods::Method;
 pub fn from_header(method: &Method, headers: &HeaderMap, request: Bytes) -> Result<Bytes, Status> {
     let is_lookup = method.routes.iter().any(|route| route.starts_with("GET "));
     let field = method.descriptor.input().get_field_by_name(FIELD).filter(|_| !is_lookup);
-    let (Some(field), Some(header)) = (field, headers.get(HEADER)) else { return Ok(request) };
+    let Some(field) = field.filter(|_| headers.contains_key(HEADER)) else { return Ok(request) };
     let mut message = DynamicMessage::decode(method.descriptor.input(), request)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     let given = message.get_field(&field).as_str().unwrap_or_default().to_owned();
-    let key = client_key::of_header(header.as_bytes(), &given).map_err(node::status)?;
+    let key =
+        headers.get_all(HEADER).iter().try_fold(given, |key, header| client_key::of_header(header.as_bytes(), &key));
+    let key = key.map_err(node::status)?;
     message.set_field(&field, Value::String(key));
     Ok(message.encode_to_vec().into())
 }

@@ -22,6 +22,7 @@ use tonic::{Code, Status};
 use super::{Exchange, READ_WITHIN, json, key};
 use crate::{
     gateway::misuse,
+    lnd::keys::refuse_key,
     methods::{Api, LARGEST_REQUEST, Method},
     native::PREFIX,
     pace::Queue,
@@ -143,6 +144,7 @@ pub fn parse(method: &Method, head: &Parts, parameters: &[(String, String)], bod
         request.refuse_unknown_fields();
     }
     for (name, text) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
+        refuse_key(method, [&*name])?;
         request.set(&name, &text)?;
     }
     for (name, text) in parameters {
@@ -152,8 +154,8 @@ pub fn parse(method: &Method, head: &Parts, parameters: &[(String, String)], bod
         && method.descriptor.is_server_streaming()
         && let Some(cursor) = head.headers.get("last-event-id")
     {
-        request.set("after", &String::from_utf8_lossy(cursor.as_bytes()))?;
-        request.set("from_oldest", "false")?;
+        request.replace("after", &String::from_utf8_lossy(cursor.as_bytes()))?;
+        request.replace("from_oldest", "false")?;
     }
     key::from_header(method, &head.headers, request.encode()?)
 }
@@ -298,6 +300,35 @@ mod tests {
             let body: Value = serde_json::from_slice(&response.collect().await.unwrap().to_bytes()).unwrap();
             assert_eq!((&body["code"], &body["reason"]), (&json!(12), &json!("UNKNOWN_CALL")));
         }
+    }
+
+    fn parsed(uri: &str, headers: &[(&str, &str)], body: &str) -> Result<Bytes, Status> {
+        let request = headers.iter().fold(Request::post(uri), |request, (name, text)| request.header(*name, *text));
+        let (head, ()) = request.body(()).unwrap().into_parts();
+        let (method, parameters) = route("POST", head.uri.path()).unwrap();
+        parse(method, &head, &parameters, body.as_bytes())
+    }
+
+    #[test]
+    fn a_request_has_one_key_wherever_its_client_puts_it() {
+        let (send, header) = ("/holdfast/v1/wallet/transactions", |key| ("idempotency-key", key));
+        let expected = v1::SendCoinsRequest { idempotency_key: "a".into(), ..Default::default() }.encode_to_vec();
+        for second in ["a", "b"] {
+            for (query, headers, body) in [
+                (format!("?idempotency_key={second}"), vec![], r#"{"idempotency_key": "a"}"#),
+                (format!("?idempotency_key={second}"), vec![], r#"{"idempotencyKey": "a"}"#),
+                (format!("?idempotency_key=a&idempotencyKey={second}"), vec![], ""),
+                ("?idempotency_key=a".into(), vec![header(second)], ""),
+                (String::new(), vec![header("a"), header(second)], ""),
+            ] {
+                let answer = parsed(&format!("{send}{query}"), &headers, body).map_err(|status| status.code());
+                let right = if second == "a" { Ok(expected.clone().into()) } else { Err(Code::InvalidArgument) };
+                assert_eq!(answer, right, "{query} {headers:?} {body}");
+            }
+        }
+        parsed("/v1/transactions?_=1", &[], "").unwrap();
+        let refusal = parsed("/v1/transactions?idempotency_key=a", &[], "").unwrap_err();
+        assert!(refusal.message().starts_with("LND's API has no Idempotency-Key"), "{refusal}");
     }
 
     #[test]
