@@ -129,6 +129,9 @@ fn run(config: &Path, log_format: LogFormat) -> Result<(), Failure> {
     let _telemetry = telemetry::start(log_format, &config.telemetry, "holdfast-node", &name)
         .map_err(|e| Failure { exit: Exit::Software, why: e.to_string() })?;
     config.ignored.iter().for_each(|line| warn!("{line}"));
+    if let Err(error) = holdfast_payments::texts::must_be_plain("alias", config.alias.as_str()) {
+        warn!("{error}");
+    }
     let runtime = runtime::Builder::new_multi_thread()
         // While the signer is unavailable, threads wait inside LDK for locks that it holds during calls to the signer.
         .worker_threads(thread::available_parallelism().map_or(8, |cores| cores.get().max(8)))

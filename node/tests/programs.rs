@@ -71,9 +71,8 @@ fn configuration(changes: &[(&str, &str)]) -> String {
     text
 }
 
-/// Only the leader needs the port, but a replica that cannot bind it must not take the lead from one that can.
-#[test]
-fn a_replica_whose_peer_port_is_in_use_ends_before_it_contends_for_the_lead() {
+/// Returns the peer port that was in use, and what the replica has said.
+fn run_with_taken_port(alias: &str) -> (String, Output) {
     let dir = tempfile::tempdir().unwrap();
     pki::init(dir.path(), "example").unwrap();
     pki::issue(dir.path(), Role::Replica, "a", &dir.path().join("tls"), pki::LEAF_LIFETIME).unwrap();
@@ -84,15 +83,28 @@ fn a_replica_whose_peer_port_is_in_use_ends_before_it_contends_for_the_lead() {
         ("#listen = \"0.0.0.0:9735\"", &format!("listen = \"{taken}\"")),
         ("listen = \"0.0.0.0:9736\"", "listen = \"127.0.0.1:0\""),
         ("# advertise = ", "advertise = "),
+        ("#alias = \"holdfast\"", &format!("alias = \"{alias}\"")),
         ("listen = \"127.0.0.1:9737\"", "listen = \"127.0.0.1:0\""),
     ]);
     std::fs::write(&file, text).unwrap();
     // Postgres, the signer and bitcoind are not running. Without this error, the replica would wait for them for ever.
     let program = env!("CARGO_BIN_EXE_holdfast-node");
-    let ended = Command::new("timeout").args(["20", program, "run", "--config"]).arg(&file).output().unwrap();
+    (taken, Command::new("timeout").args(["20", program, "run", "--config"]).arg(&file).output().unwrap())
+}
+
+/// Only the leader needs the port, but a replica that cannot bind it must not take the lead from one that can.
+#[test]
+fn a_replica_whose_peer_port_is_in_use_ends_before_it_contends_for_the_lead() {
+    let (taken, ended) = run_with_taken_port("shop");
     assert_eq!(ended.status.code(), Some(69), "{}", stderr(&ended));
     let said = format!("cannot listen for peers on {taken}: Address already in use");
-    assert!(stderr(&ended).contains(&said), "{}", stderr(&ended));
+    assert!(stderr(&ended).contains(&said) && !stderr(&ended).contains("alias"), "{}", stderr(&ended));
+}
+
+#[test]
+fn an_alias_that_other_nodes_may_refuse_gets_only_a_warning() {
+    let said = stderr(&run_with_taken_port("a\u{200d}b").1);
+    assert!(said.contains("alias: character 2 is U+200D") && said.contains("cannot listen for peers"), "{said}");
 }
 
 #[test]

@@ -20,7 +20,7 @@ pub mod receiving;
 pub mod records;
 pub mod routes;
 pub mod sending;
-mod texts;
+pub mod texts;
 
 use std::sync::Arc;
 

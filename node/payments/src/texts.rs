@@ -11,7 +11,7 @@ pub fn must_lack_nul(field: &str, text: &str) -> Result<(), Error> {
     must_lack(field, text, |character| character == '\0')
 }
 
-/// For an offer. A character that is newer than our tables of Unicode passes.
+/// For an offer or an alias. A character that is newer than our tables of Unicode passes.
 pub fn must_be_plain(field: &str, text: &str) -> Result<(), Error> {
     use GeneralCategory::{Control, Format, LineSeparator, ParagraphSeparator, PrivateUse};
     must_lack(field, text, |character| {
