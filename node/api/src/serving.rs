@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use holdfast_ops::tick;
 use holdfast_proto::node::FILE_DESCRIPTOR_SET;
 use tokio::sync::watch;
 use tonic_health::{ServingStatus, server::HealthReporter};
@@ -30,7 +31,7 @@ pub(super) async fn report(backend: Arc<dyn Backend>, mut reporter: HealthReport
         tokio::select! {
             // Ends as well when the sender is dropped.
             _ = stopping.changed() => break,
-            () = tokio::time::sleep(LOOK) => {}
+            () = tick::next(LOOK) => {}
         }
     }
     reporter.clear_service_status(LEADER).await;

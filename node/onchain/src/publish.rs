@@ -13,6 +13,7 @@ use std::{borrow::Borrow, sync::Arc, time::Duration};
 use bitcoin::{OutPoint, Psbt, Transaction, hashes::Hash};
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Effect, KeyKind};
+use holdfast_ops::tick;
 use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::calls::{
     mempool::Mempool,
@@ -20,7 +21,7 @@ use holdfast_requests::calls::{
 };
 use holdfast_wallet::Wallet;
 use lightning::{chain::chaininterface::BroadcasterInterface, sign::EntropySource};
-use tokio::{sync::MutexGuard, task::block_in_place, time::sleep};
+use tokio::{sync::MutexGuard, task::block_in_place};
 
 use super::{
     Onchain,
@@ -47,7 +48,7 @@ impl Onchain {
                     let _ = self.commit_sent(&signed).await;
                 }
             }
-            sleep(POLL_INTERVAL).await;
+            tick::next(POLL_INTERVAL).await;
         }
     }
 

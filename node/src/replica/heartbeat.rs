@@ -11,6 +11,7 @@ use std::{
 };
 
 use holdfast_leader::LightningNode;
+use holdfast_ops::tick;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{Fatal, Grpc, OneSigner, Transport, v1};
 use holdfast_store::postgres::PgStore;
@@ -102,7 +103,7 @@ impl Replica {
 pub(super) async fn keep_marks(node: Arc<LightningNode>, heartbeat: Arc<Heartbeat>) {
     let mut kept = heartbeat.mark();
     loop {
-        sleep(PACE).await;
+        tick::next(PACE).await;
         let mark = heartbeat.mark();
         if mark != kept {
             node.keep_mark(mark.clone());

@@ -10,7 +10,7 @@ use std::{convert::Infallible, sync::Arc, time::Duration};
 use holdfast_api::Roles;
 use holdfast_leader::{LightningNode, Warm};
 use holdfast_model::ReadError;
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_store::postgres::StoreError;
 
 use super::{RETRY, Replica};
@@ -85,7 +85,7 @@ impl Replica {
     /// Does the same for a hold that begins later, as when a peer proves that the whole node is an old copy. Never ends.
     pub(super) async fn grant_only_reading_once_held(self: Arc<Self>, node: Arc<LightningNode>) {
         while node.restore().behind().is_none() {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tick::next(POLL_INTERVAL).await;
         }
         self.grant_only_reading();
         self.store_roles(&node).await;

@@ -4,7 +4,7 @@
 //! - [`telemetry`]: log lines and traces; [`trace`]: how a call carries its trace to the next process;
 //! - [`log`]: how lines reach stderr without blocking the program;
 //! - [`connect`]: how every program looks up names and opens connections;
-//! - [`progress`]: how a program notices that its work hangs;
+//! - [`progress`]: how a program notices that its work hangs; [`tick`]: how its loops share their wake-ups;
 //! - [`outage`], [`strangers`]: how to report what happens over and over without flooding the log;
 //! - [`token_bucket`]: rate limits; [`service`]: signals and the service manager;
 //! - [`memory`]: how much the process uses, and may use; [`trend`]: how fast something grows;
@@ -32,6 +32,7 @@ pub mod service;
 pub mod strangers;
 #[cfg(feature = "logs")]
 pub mod telemetry;
+pub mod tick;
 pub mod token_bucket;
 pub mod token_files;
 pub mod trace;

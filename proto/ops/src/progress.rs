@@ -32,13 +32,14 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{runtime::Handle, time::sleep};
+use tokio::runtime::Handle;
 
 use self::duties::{Duties, Kind};
 pub use self::{
     duties::{CHECK_INTERVAL, Hang},
     workers::new_runtime,
 };
+use crate::tick;
 
 /// How often an idle loop gives a sign of progress.
 pub const BEAT_INTERVAL: Duration = Duration::from_millis(500);
@@ -87,11 +88,11 @@ pub fn patiently<F: Future>(wait: F) -> impl Future<Output = F::Output> {
     // Boxed, because the result would otherwise have room for two copies of it.
     let mut wait = Box::pin(wait);
     async move {
-        let mut timer = pin!(sleep(BEAT_INTERVAL));
+        let mut timer = pin!(tick::next(BEAT_INTERVAL));
         let beating = poll_fn(|context| {
             beat();
             while timer.as_mut().poll(context).is_ready() {
-                timer.set(sleep(BEAT_INTERVAL));
+                timer.set(tick::next(BEAT_INTERVAL));
             }
             wait.as_mut().poll(context)
         });
@@ -156,12 +157,19 @@ pub fn watch_runtime(name: &'static str, runtime: &Handle) {
                     }
                 }
             }
-            sleep(BEAT_INTERVAL).await;
+            tick::next(BEAT_INTERVAL).await;
         }
     });
 }
 
-/// Judges all duties. One thread calls this, and sleeps for [`CHECK_INTERVAL`] between two calls.
+/// Returns the pause before the next [`check`], which is [`CHECK_INTERVAL`] unless the last one was late. Checks fall halfway
+/// between two [ticks](tick). At a tick, they would find threads running even in a process that hangs.
+pub fn pause_before_check() -> Duration {
+    let now = tokio::time::Instant::now();
+    tick::after(now, CHECK_INTERVAL) - now + CHECK_INTERVAL / 2
+}
+
+/// Judges all duties. One thread calls this, and sleeps for [`pause_before_check`] between two calls.
 pub fn check() -> Option<Hang> {
     // Without the lock, because threads that wait for it would look asleep.
     let threads = is_late().then(threads::others).flatten();
@@ -188,7 +196,7 @@ fn duties() -> MutexGuard<'static, Duties> {
 mod tests {
     use std::future::pending;
 
-    use tokio::sync::oneshot;
+    use tokio::{sync::oneshot, time::sleep};
 
     use super::{
         threads::{Activity, Thread},

@@ -34,7 +34,7 @@ pub fn start_watchdog(on_hang: fn(Hang)) -> io::Result<()> {
     let watch = move || {
         let mut was_hung = false;
         for check in 0..=u64::MAX {
-            thread::sleep(progress::CHECK_INTERVAL);
+            thread::sleep(progress::pause_before_check());
             let hang = progress::check();
             if let Some(hang) = hang
                 && !was_hung

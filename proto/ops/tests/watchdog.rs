@@ -2,7 +2,7 @@
 
 use std::{sync::mpsc, thread};
 
-use holdfast_ops::progress::{self, CHECK_INTERVAL};
+use holdfast_ops::progress;
 
 #[test]
 fn p10_a_busy_worker_hides_no_blocked_one() {
@@ -25,7 +25,7 @@ fn p10_a_busy_worker_hides_no_blocked_one() {
     });
     progress::watch_runtime("the runtime", runtime.handle());
     let hang = (0..4 * 15).find_map(|_| {
-        thread::sleep(CHECK_INTERVAL);
+        thread::sleep(progress::pause_before_check());
         progress::check()
     });
     assert_eq!(hang.map(|hang| hang.name), Some("the runtime"));

@@ -15,6 +15,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, FutureExt, TryFutureExt};
+use holdfast_ops::tick;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -49,7 +50,7 @@ where
     loop {
         let (reads, due) = traffic.awaited();
         match due {
-            None => sleep(LATE).await,
+            None => tick::next(LATE).await,
             Some(due) if Instant::now() < due => sleep_until(due.min(Instant::now() + LATE)).await,
             // Boxed, because few answers are late, and a connection attempt is a large future.
             Some(_) => match timeout(LATE, Box::pin(is_working(connect(), pid))).await {

@@ -3,9 +3,9 @@
 use std::{sync::Arc, time::Duration};
 
 use bitcoin::Network;
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error};
-use tokio::{task, time};
+use tokio::task;
 
 use super::signer::SignerCore;
 use crate::{
@@ -31,7 +31,7 @@ pub async fn follow_precautions(core: Arc<SignerCore>) {
             }
             Ok(_) => {}
         }
-        time::sleep(POLL_INTERVAL).await;
+        tick::next(POLL_INTERVAL).await;
     }
 }
 

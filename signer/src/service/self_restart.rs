@@ -6,7 +6,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use tokio::{task, time};
 
 use super::{DailyCheck, signer::SignerCore};
@@ -49,7 +49,7 @@ impl SelfRestart {
         let this = Arc::new(self);
         let waiting = Outage::default();
         loop {
-            time::sleep(POLL_INTERVAL).await;
+            tick::next(POLL_INTERVAL).await;
             let Some(fault) = this.fault(&core) else { continue };
             let this = Arc::clone(&this);
             let core = Arc::clone(&core);

@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use holdfast_ops::tick;
 use tokio::{task, time};
 
 use super::{rehearsal, signer::SignerCore};
@@ -12,6 +13,8 @@ use super::{rehearsal, signer::SignerCore};
 /// So that the doctor knows of a broken file or token within five minutes.
 pub(super) const CUSTODY: rehearsal::Pace =
     rehearsal::Pace { after_success: Duration::from_secs(200), after_failure: Duration::from_secs(30) };
+/// How often to look whether a rehearsal is due.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 pub(super) struct Pace {
     /// How often to test while all is well and no call fails.
@@ -47,8 +50,8 @@ pub(super) async fn keep_testing(core: Arc<SignerCore>, pace: Pace) {
 /// Keeps checking that the next start would open the seed.
 pub(super) async fn keep_rehearsing(core: Arc<SignerCore>) {
     let Some((restart, rehearsal)) = &core.restart else { return };
+    time::sleep(POLL_INTERVAL).await;
     loop {
-        time::sleep(Duration::from_millis(500)).await;
         let began = Instant::now();
         if rehearsal.is_due(began) {
             let core = Arc::clone(&core);
@@ -59,5 +62,6 @@ pub(super) async fn keep_rehearsing(core: Arc<SignerCore>) {
             };
             rehearsal.end(began, result.map(|()| restart.is_complete()));
         }
+        tick::next(POLL_INTERVAL).await;
     }
 }

@@ -8,9 +8,10 @@ use std::{
 };
 
 use bitcoin::Txid;
+use holdfast_ops::tick;
 use holdfast_wallet::DoubleSpent;
 use lightning::chain::channelmonitor::{ANTI_REORG_DELAY, Balance};
-use tokio::{task::block_in_place, time::sleep};
+use tokio::task::block_in_place;
 
 use super::LightningNode;
 
@@ -39,7 +40,7 @@ pub async fn watch(node: Arc<LightningNode>) {
                 tracing::error!(%txid, "a withdrawal can no longer confirm: its payee was not paid");
             }
         });
-        sleep(LOOK).await;
+        tick::next(LOOK).await;
     }
 }
 

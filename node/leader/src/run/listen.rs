@@ -4,12 +4,10 @@ use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use bitcoin::secp256k1::PublicKey;
 use holdfast_lightning::ldk::ChainMonitor;
+use holdfast_ops::tick;
 use holdfast_proto::absence::LONGEST_WAIT;
 use lightning::{chain::channelmonitor::Balance, ln::types::ChannelId};
-use tokio::{
-    task::block_in_place,
-    time::{Instant, sleep},
-};
+use tokio::{task::block_in_place, time::Instant};
 
 use super::LightningNode;
 
@@ -34,7 +32,7 @@ pub(super) async fn listen(node: Arc<LightningNode>) {
         if restore.is_old_image() {
             block_in_place(|| suspend_idle_channels(&node));
         }
-        sleep(POLL_INTERVAL).await;
+        tick::next(POLL_INTERVAL).await;
     }
 }
 

@@ -16,6 +16,7 @@ use holdfast_lightning::{
     peers::{gate::policies::Policies, handlers::OnionMessenger},
 };
 use holdfast_net::{Outbound, fetch::Source};
+use holdfast_ops::tick;
 use holdfast_requests::clock::unix_now;
 use lightning::{
     ln::{
@@ -142,7 +143,7 @@ async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_mess
             () = node.monitors.get_update_future() => {}
             () = onion_messenger.get_update_future() => {}
             // LDK does not announce that an HTLC is due for forwarding.
-            () = sleep(LOOK) => {}
+            () = tick::next(LOOK) => {}
         }
     }
 }
@@ -274,7 +275,7 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
 
 async fn keep_learning_channels(node: Arc<LightningNode>) {
     loop {
-        sleep(Duration::from_secs(5)).await;
+        tick::next(Duration::from_secs(5)).await;
         learn_channels(&node);
     }
 }

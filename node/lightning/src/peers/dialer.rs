@@ -13,6 +13,7 @@ use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_gossip::{Graph, graph};
 use holdfast_hub::{DialReason, Hub};
 use holdfast_model::PeerRow;
+use holdfast_ops::tick;
 use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::quarantine::{Quarantine, Suspect};
 use lightning::ln::channel_state::ChannelDetails;
@@ -300,7 +301,8 @@ impl Dialer {
                 });
             }
             let first = tokio::select! {
-                _ = tokio::time::timeout(LOOK, self.look.notified()) => None,
+                () = self.look.notified() => None,
+                () = tick::next(LOOK) => None,
                 peer = stranded.recv() => peer.ok(),
             };
             // It was not their fault that these peers lost their connection, so they need not wait.

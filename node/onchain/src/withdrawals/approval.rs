@@ -10,6 +10,7 @@ use std::{
 
 use bitcoin::Transaction;
 use holdfast_commit::queue::CommitLock;
+use holdfast_ops::tick;
 use holdfast_proto::{
     error::Error,
     node::{count, signed, v1},
@@ -54,7 +55,7 @@ impl Onchain {
                 }
             }
             while tasks.try_join_next().is_some() {}
-            sleep(LOOK).await;
+            tick::next(LOOK).await;
         }
     }
 

@@ -8,11 +8,12 @@ use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use bitcoin::Txid;
 use holdfast_commit::{kv::BufferedKv, stored};
+use holdfast_ops::tick;
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::calls::key_use::record_name;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
-use tokio::{task::block_in_place, time::sleep};
+use tokio::task::block_in_place;
 
 use super::progress::{Progress, Stage};
 use crate::Onchain;
@@ -102,7 +103,7 @@ impl Onchain {
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "cannot report the withdrawals now"),
             }
-            sleep(POLL_INTERVAL).await;
+            tick::next(POLL_INTERVAL).await;
         }
     }
 

@@ -21,7 +21,7 @@ use std::{
 use bitcoin::secp256k1::PublicKey;
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_hub::Relation;
-use holdfast_ops::progress;
+use holdfast_ops::{progress, tick};
 use holdfast_proto::{
     error::Error,
     node::{timestamp, v1},
@@ -32,7 +32,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::Notify,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout_at},
 };
 
 use self::{
@@ -251,7 +251,7 @@ impl Quarantine {
             // A clock that was set back must not prolong it.
             let now_s = unix_now();
             self.remove(|_, entry| now_s.abs_diff(entry.since_s) >= entry.until_s.saturating_sub(entry.since_s));
-            if timeout(LOOK, self.released.notified()).await.is_ok() {
+            if timeout_at(tick::after(Instant::now(), LOOK), self.released.notified()).await.is_ok() {
                 return;
             }
         }

@@ -1,5 +1,6 @@
 use bitcoin::secp256k1::{Secp256k1, SecretKey};
 use lightning::ln::channelmanager::PaymentId;
+use tokio::time::timeout;
 
 use super::*;
 

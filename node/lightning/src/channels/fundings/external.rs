@@ -5,6 +5,7 @@ use std::{io, sync::Arc, time::Duration};
 use bitcoin::{Psbt, Transaction, consensus};
 use holdfast_chain::Sent;
 use holdfast_commit::queue::CommitLock;
+use holdfast_ops::tick;
 use holdfast_proto::{
     error::Error,
     fundings::{FundingId, Proposal, check_signatures},
@@ -13,7 +14,7 @@ use holdfast_proto::{
 use holdfast_requests::spend::Permit;
 use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface, channelmonitor::Balance};
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
-use tokio::{task::block_in_place, time::sleep};
+use tokio::task::block_in_place;
 
 use super::{Funding, NAMESPACE, Source, Stage};
 use crate::channels::Channels;
@@ -145,7 +146,7 @@ impl Channels {
                     }
                 }
             }
-            sleep(LOOK).await;
+            tick::next(LOOK).await;
         }
     }
 

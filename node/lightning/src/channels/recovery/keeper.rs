@@ -15,6 +15,7 @@ use bitcoin::{
 use holdfast_chain::{Bitcoind, Outbox, explain};
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock};
 use holdfast_model::KvKey;
+use holdfast_ops::tick;
 use holdfast_requests::calls::Calls;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wallet::Wallet;
@@ -179,7 +180,7 @@ impl Recoveries {
             if !searching {
                 tokio::select! {
                     () = self.changed.notified() => seen = None,
-                    () = tokio::time::sleep(LOOK) => {}
+                    () = tick::next(LOOK) => {}
                 }
             }
         }
