@@ -216,7 +216,7 @@ pub(super) async fn probe_path(client: &Client) -> Result<(), Failure> {
 }
 
 async fn newest_term(client: &Client) -> Result<u64, Failure> {
-    let row = client.query_one("SELECT term FROM holdfast.leadership", &[]).await?;
+    let row = client.query_typed_one("SELECT term FROM holdfast.leadership", &[]).await?;
     Ok(from_bigint(row.try_get(0)?))
 }
 

@@ -291,8 +291,9 @@ impl PgReader {
 
     /// Whether commits wait for a standby, and none is connected. Only the primary knows.
     pub async fn misses_standbys(&self) -> Result<bool, ReadError> {
+        // This runs every second. The view `pg_stat_replication` would add two joins to plan, and a copy of all sessions.
         let sql = "SELECT WHERE current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()
-            AND NOT EXISTS (SELECT FROM pg_stat_replication)";
+            AND NOT EXISTS (SELECT FROM pg_stat_get_wal_senders())";
         Ok(!self.rows_typed(sql, &[], |_| Ok(())).await?.is_empty())
     }
 
