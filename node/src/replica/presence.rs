@@ -53,6 +53,11 @@ impl Replica {
     pub(super) fn live_processes(&self) -> Option<Live> {
         self.health.lock().processes.live(Instant::now())
     }
+
+    /// Whether Postgres has just shown no other replica's process, alive or not.
+    pub(super) fn is_alone(&self) -> bool {
+        self.health.lock().processes.is_alone(Instant::now())
+    }
 }
 
 /// The processes that are alive.
@@ -87,6 +92,11 @@ impl Processes {
             };
             self.seen.insert(id, (row, changed));
         }
+    }
+
+    fn is_alone(&self, now: Instant) -> bool {
+        let last_beat = self.own.and_then(|own| self.seen.get(&own)?.1);
+        self.seen.len() == 1 && last_beat.is_some_and(|at| now < at + 2 * BEAT_INTERVAL)
     }
 
     fn live(&self, now: Instant) -> Option<Live> {
@@ -136,6 +146,22 @@ pub(super) mod tests {
             processes.note(&own.presence, rows, now);
             assert_eq!(processes.live(now).map(|live| live.others.len()), alive, "after {second} s");
         }
+    }
+
+    #[test]
+    fn p10_a_process_is_alone_only_while_fresh_answers_show_no_other() {
+        let mut processes = Processes::default();
+        let now = Instant::now();
+        assert!(!processes.is_alone(now));
+        let mut own = row('a', 1);
+        for (beat, twin, is_alone) in
+            [(0, None, false), (1, None, true), (2, Some(row('a', 2)), false), (3, None, true)]
+        {
+            own.presence.beat = beat;
+            processes.note(&own.presence, [own.clone()].into_iter().chain(twin).collect(), now);
+            assert_eq!(processes.is_alone(now), is_alone, "at beat {beat}");
+        }
+        assert!(!processes.is_alone(now + 2 * BEAT_INTERVAL), "Postgres no longer answers");
     }
 
     #[tokio::test(flavor = "multi_thread")]

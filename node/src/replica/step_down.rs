@@ -45,6 +45,12 @@ struct Own {
     has_front: bool,
 }
 
+impl Own {
+    fn lacks_nothing(&self) -> bool {
+        self.height.is_ok() && self.signer_trouble.is_none() && self.has_front
+    }
+}
+
 impl Replica {
     /// Reports each lack that calls for a handover. Without a signer, it ends the process instead: the node cannot drain then,
     /// and may block all threads of its runtime. So keep the task until the handover is complete.
@@ -60,7 +66,9 @@ impl Replica {
     }
 
     async fn compare(&self, reader: &PgReader) -> (Own, Option<Reach>) {
-        let theirs = reader.candidates().await.ok().flatten();
+        // The question makes Postgres list all its locks and sessions, so a healthy leader without a standby saves it.
+        let is_needless = self.is_alone() && self.own(self.has_front()).lacks_nothing();
+        let theirs = if is_needless { None } else { reader.candidates().await.ok().flatten() };
         (self.own(self.has_front()), theirs)
     }
 
