@@ -103,6 +103,11 @@ impl Bitcoind {
         self.fleet.until(|view| view.tip().filter(|tip| tip.header.block_hash() != known).map(drop)).await;
     }
 
+    /// Waits until the [status](Self::status) has another height than `known`.
+    pub async fn height_changed(&self, known: Option<u32>) {
+        self.fleet.until(|view| (view.status(Instant::now()).height != known).then_some(())).await;
+    }
+
     /// Waits until the best chain has this height.
     pub async fn reaches(&self, height: u32) {
         self.fleet.until(|view| view.tip().filter(|tip| tip.height >= height).map(drop)).await;

@@ -10,7 +10,7 @@ use holdfast_api::{BitcoindPart, Part};
 use holdfast_chain::{BlockCache, HeaderCache, Position, Status, explain};
 use holdfast_model::ReadError;
 use holdfast_ops::outage::Outage;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use super::{Replica, away};
 
@@ -128,9 +128,7 @@ impl Replica {
             }
             let pause = if refreshed.is_ok() && self.fees.ready() { FEES } else { PACE };
             sleep(QUICK).await;
-            while began.elapsed() < pause && self.bitcoind.status().height == height {
-                sleep(QUICK).await;
-            }
+            let _ = timeout(pause.saturating_sub(began.elapsed()), self.bitcoind.height_changed(height)).await;
         }
     }
 
