@@ -19,7 +19,7 @@ use holdfast_proto::{
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{mpsc, watch},
-    time::{sleep, timeout},
+    time::sleep,
 };
 use tokio_stream::{Stream, wrappers::ReceiverStream};
 use tonic::Status;
@@ -36,6 +36,11 @@ pub trait EventSource: Send + Sync + 'static {
 
     /// Changes when the log has an event that must not wait for [`LOOK`].
     fn urgent(&self) -> &watch::Sender<()>;
+
+    /// Waits until it is time to ask for the newest event again. A source that knows when the log changes can wait for that.
+    async fn next_look(&self) {
+        sleep(LOOK).await;
+    }
 }
 
 /// How long a new event may wait before the streams see it.
@@ -208,7 +213,16 @@ impl Watcher {
                 sleep(LOOK).await;
                 continue;
             }
-            while timeout(LOOK, urgent.changed()).await.is_err() && self.source.newest().await? <= cursor {}
+            loop {
+                tokio::select! {
+                    biased;
+                    _ = urgent.changed() => break,
+                    () = self.source.next_look() => {}
+                }
+                if self.source.newest().await? > cursor {
+                    break;
+                }
+            }
         }
     }
 
@@ -222,6 +236,7 @@ impl Watcher {
 #[cfg(test)]
 mod tests {
     use holdfast_proto::{identity::Role, node::v1::node_client::NodeClient, tls};
+    use tokio::time::timeout;
     use tokio_stream::StreamExt;
     use tonic::transport::Channel;
 

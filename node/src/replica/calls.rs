@@ -69,7 +69,7 @@ impl LeaderCalls for ApiCalls {
     }
 
     async fn import_history(&self, request: v1::ImportHistoryRequest) -> Result<v1::ImportHistoryResponse, Error> {
-        imported::store(&self.0, &self.1.store, request).await
+        self.1.feed.adding_events(imported::store(&self.0, &self.1.store, request)).await
     }
 
     async fn find_imported(&self, request: v1::FindImportedRequest) -> Result<v1::FindImportedResponse, Error> {
@@ -293,7 +293,8 @@ impl LeaderCalls for ApiCalls {
         request: v1::AssignLostDepositsRequest,
     ) -> Result<v1::AssignLostDepositsResponse, Error> {
         let suspect = Suspect::request(&request);
-        self.0.requests.record(suspect, lost_owners::assign(&self.0, &self.1.store, self.1.term, request)).await
+        let assign = lost_owners::assign(&self.0, &self.1.store, self.1.term, request);
+        self.0.requests.record(suspect, self.1.feed.adding_events(assign)).await
     }
 
     async fn decide_lost_payment(

@@ -1,12 +1,15 @@
 //! Connects the event log in Postgres with the operators' streams: turns rows into messages, polls once for all streams,
 //! wakes them when this replica has committed a payment's outcome, and removes old events.
+//!
+//! Only the leader adds events, so it knows when to look for them. A standby has to keep polling.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
 use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
 use holdfast_onchain::withdrawals::{events::Report, record::Withdrawal};
+use holdfast_ops::tick;
 use holdfast_proto::{
     error::Error,
     node::{
@@ -16,7 +19,13 @@ use holdfast_proto::{
 };
 use holdfast_store::postgres::{EventRow, PgConfig, PgReader};
 use serde_json::Value;
-use tokio::sync::{Mutex, watch};
+use tokio::{
+    sync::{Mutex, watch},
+    time::{Instant, sleep, timeout_at},
+};
+
+/// A leader stops polling this long after its last write. It then looks only this often, to notice the events of a newer leader.
+const QUIET: Duration = Duration::from_secs(1);
 
 /// Reads the log on the primary, so that every replica knows the cursors of the others.
 pub struct Feed {
@@ -26,6 +35,7 @@ pub struct Feed {
     newest: Mutex<Option<(Instant, u64)>>,
     urgent: watch::Sender<()>,
     deposits: watch::Sender<()>,
+    last_write: LastWrite,
 }
 
 impl Feed {
@@ -37,11 +47,25 @@ impl Feed {
             newest: Mutex::default(),
             urgent: watch::Sender::default(),
             deposits: watch::Sender::default(),
+            last_write: LastWrite::default(),
         }
     }
 
     pub fn woken_by<S: Store>(&self, store: S) -> impl Store + use<S> {
-        Waking { store, urgent: self.urgent.clone(), deposits: self.deposits.clone() }
+        self.last_write.begin_leading();
+        Waking {
+            store,
+            urgent: self.urgent.clone(),
+            deposits: self.deposits.clone(),
+            last_write: self.last_write.clone(),
+        }
+    }
+
+    /// Runs statements that may add events outside a commit of the node, and then has the streams look for those.
+    pub async fn adding_events<T>(&self, statements: impl Future<Output = T>) -> T {
+        let result = statements.await;
+        self.last_write.note();
+        result
     }
 
     /// The result changes whenever this replica has committed the success of a Lightning payment to us.
@@ -95,6 +119,40 @@ impl EventSource for Feed {
     fn urgent(&self) -> &watch::Sender<()> {
         &self.urgent
     }
+
+    async fn next_look(&self) {
+        self.last_write.next_look().await;
+    }
+}
+
+/// When this replica has last written something that may have added events. `None` unless it leads.
+#[derive(Clone, Default)]
+struct LastWrite(watch::Sender<Option<Instant>>);
+
+impl LastWrite {
+    fn begin_leading(&self) {
+        self.0.send_replace(Some(Instant::now()));
+    }
+
+    fn stop_leading(&self) {
+        self.0.send_replace(None);
+    }
+
+    fn note(&self) {
+        self.0.send_modify(|at| *at = at.map(|_| Instant::now()));
+    }
+
+    /// Polling goes on for a while after a write, because the first look may get an answer from before it.
+    async fn next_look(&self) {
+        let mut last_write = self.0.subscribe();
+        let is_quiet = last_write.borrow().is_some_and(|at| at.elapsed() >= QUIET);
+        if is_quiet {
+            // All streams wait for the same tick, so they share one query.
+            let _ = timeout_at(tick::after(Instant::now(), QUIET), last_write.changed()).await;
+        } else {
+            sleep(LOOK).await;
+        }
+    }
 }
 
 /// Postgres's `NOTIFY` would reach standbys too, but it locks out other notifying commits of the whole server.
@@ -102,6 +160,13 @@ struct Waking<S> {
     store: S,
     urgent: watch::Sender<()>,
     deposits: watch::Sender<()>,
+    last_write: LastWrite,
+}
+
+impl<S> Drop for Waking<S> {
+    fn drop(&mut self) {
+        self.last_write.stop_leading();
+    }
 }
 
 #[async_trait]
@@ -118,6 +183,7 @@ impl<S: Store> Store for Waking<S> {
         if has(|change| change.direction == Direction::Inbound && change.status == PaymentStatus::Succeeded) {
             self.deposits.send_replace(());
         }
+        self.last_write.note();
         Ok(())
     }
 
@@ -265,5 +331,36 @@ impl<'a> Fields<'a> {
     /// Unspecified if this release does not know the word.
     fn word<T: Word + Default>(&self, name: &str) -> T {
         self.get(name).and_then(T::from_word).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many times a stream looks for events in ten seconds.
+    async fn looks(last_write: &LastWrite) -> u32 {
+        let end = Instant::now() + Duration::from_secs(10);
+        let mut count = 0;
+        while timeout_at(end, last_write.next_look()).await.is_ok() {
+            count += 1;
+        }
+        count
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_idle_leader_looks_for_events_when_it_has_written_and_a_standby_keeps_polling() {
+        let last_write = LastWrite::default();
+        last_write.note();
+        assert!(looks(&last_write).await >= 95, "a standby");
+        last_write.begin_leading();
+        sleep(QUIET).await;
+        assert!((9..=11).contains(&looks(&last_write).await), "an idle leader");
+
+        let began = Instant::now();
+        tokio::join!(biased; last_write.next_look(), async { last_write.note() });
+        assert_eq!(began.elapsed(), Duration::ZERO, "a write ends the wait");
+        last_write.stop_leading();
+        assert!(looks(&last_write).await >= 95, "after a handover");
     }
 }

@@ -21,7 +21,7 @@ use super::{Replica, feed::Feed};
 pub(super) struct Receipts {
     pub store: Arc<PgReader>,
     pub term: u64,
-    feed: Arc<Feed>,
+    pub feed: Arc<Feed>,
     demanded_at: watch::Sender<Option<Instant>>,
 }
 

@@ -45,7 +45,7 @@ impl Receipts {
             // An old copy of the database would repeat numbers that clients have seen.
             node.restore().admit()?;
             if demanded_at.borrow().as_ref().is_some_and(has_lapsed) {
-                self.store.end_receipt_demand(self.term).await?;
+                self.feed.adding_events(self.store.end_receipt_demand(self.term)).await?;
                 self.demanded_at.send_modify(|at| _ = at.take_if(|at| has_lapsed(at)));
             }
             let awaited = self.store.awaited_receipts().await?;
