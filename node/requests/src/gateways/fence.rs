@@ -5,6 +5,16 @@
 //!
 //! Safety needs only the second step. Thanks to the first, readers wait for payers, and stop only the calls of a
 //! gateway that has fallen silent.
+//!
+//! Each fence needs a commit that begins after it was asked for, even if no gateway has a call open:
+//!
+//! - A gateway may have taken in a call and frozen, without ever answering this leader. Only a denial stops that call,
+//!   and the next leader knows only the denials that are durable.
+//! - This leader may have been replaced, and its successor may have paid. Its commit then fails, so no reader gets its
+//!   stale answer. A denial that was stored ahead of time would not show that.
+//!
+//! The pauses between fences have no part in this. They only leave the commit loop to payments, so they are short while
+//! no channel is busy. No gateway or later leader, of any release, relies on them.
 
 use std::{
     collections::HashMap,
@@ -26,7 +36,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// When one gateway has found a new leader, the others have this long to follow.
 const GATHERING: Duration = Duration::from_secs(2);
 const PATIENCE: Duration = Duration::from_secs(10);
-/// For each fence. Within these bounds, readers cause commits for a tenth of the time.
+/// These bound the pause for each fence while channels are busy.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(100);
 const LONGEST_PAUSE: Duration = Duration::from_secs(1);
 /// Readers may owe this much of their pauses, so a few lists in a row do not wait.
@@ -64,6 +74,12 @@ impl Pauses {
     fn with(self, pause: Duration, now: Instant) -> Self {
         Self(Some(self.0.unwrap_or(now).clamp(now, now + OWED) + pause))
     }
+}
+
+/// Returns the pause for a fence whose `commit` took this long. Readers cause commits for about a tenth of the time while
+/// channels are busy, and otherwise for half of it.
+fn pause_for(commit: Duration, has_traffic: bool) -> Duration {
+    if has_traffic { (9 * commit).clamp(SHORTEST_PAUSE, LONGEST_PAUSE) } else { (2 * commit).min(LONGEST_PAUSE) }
 }
 
 impl Gateways {
@@ -105,7 +121,8 @@ impl Gateways {
             // A payment is admitted and recorded between two commits. So it sees the denial, or this commit has it.
             let began = Instant::now();
             self.calls.committed().await?;
-            *last = (at, pauses.with((9 * began.elapsed()).clamp(SHORTEST_PAUSE, LONGEST_PAUSE), Instant::now()));
+            let pause = pause_for(began.elapsed(), self.calls.queue().has_traffic());
+            *last = (at, pauses.with(pause, Instant::now()));
             Ok(())
         };
         let late = match spending {
@@ -192,6 +209,24 @@ mod tests {
         assert_eq!(waited_ms[9..], [0, 0, 100, 200, 300]);
         let skipped = (0..1000).fold(pauses, |pauses, _| pauses.with(SHORTEST_PAUSE, now));
         assert_eq!(skipped.end(now), Some(now + SHORTEST_PAUSE));
+    }
+
+    #[test]
+    fn a_reader_waits_between_fences_only_beside_payments_or_if_it_does_nothing_but_commit() {
+        let commit = Duration::from_millis(2);
+        let thousand_take_s = |rest_of_call: Duration, has_traffic: bool| {
+            let start = Instant::now();
+            let (mut now, mut pauses) = (start, Pauses::default());
+            for _ in 0..1000 {
+                now = pauses.end(now).unwrap_or(now) + commit;
+                pauses = pauses.with(pause_for(commit, has_traffic), now);
+                now += rest_of_call;
+            }
+            (now - start).as_secs()
+        };
+        assert_eq!(thousand_take_s(commit, false), 4, "it never waits");
+        assert_eq!(thousand_take_s(Duration::ZERO, false), 3, "two seconds of commits, and one that it may owe");
+        assert_eq!(thousand_take_s(commit, true), 98);
     }
 
     #[test]
