@@ -3,6 +3,7 @@
 use holdfast_model::{ForwardFilter, ForwardRow, ForwardTotals, ReadError, to_bigint};
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
+use tokio_postgres::types::{ToSql, Type};
 
 use super::from_bigint;
 use super::pages::Sequences;
@@ -39,7 +40,17 @@ impl PgReader {
         };
         let sql = format!("SELECT {COLUMNS} FROM ({rows}) AS f {order} LIMIT $7 OFFSET $8");
         let limit = i64::from(limit);
-        self.list(&sql, &[&since, &until, &channel, &incoming, &outgoing, &enough, &limit, &skipped], forward).await
+        let params: [(&(dyn ToSql + Sync), Type); 8] = [
+            (&since, Type::FLOAT8),
+            (&until, Type::FLOAT8),
+            (&channel, Type::BYTEA),
+            (&incoming, Type::BYTEA_ARRAY),
+            (&outgoing, Type::BYTEA_ARRAY),
+            (&enough, Type::INT8),
+            (&limit, Type::INT8),
+            (&skipped, Type::INT8),
+        ];
+        self.list_typed(&sql, &params, forward).await
     }
 
     pub async fn forward_totals(&self, filter: ForwardFilter<'_>) -> Result<ForwardTotals, ReadError> {
@@ -50,7 +61,14 @@ impl PgReader {
             Some(_) => "(incoming_channel = $3 OR outgoing_channel = $3)",
         };
         let sql = format!("{TOTALS} WHERE {whose} AND {ENDS} AND {PERIOD}");
-        let totals = self.list(&sql, &[&since, &until, &channel, &incoming, &outgoing], totals).await?;
+        let params: [(&(dyn ToSql + Sync), Type); 5] = [
+            (&since, Type::FLOAT8),
+            (&until, Type::FLOAT8),
+            (&channel, Type::BYTEA),
+            (&incoming, Type::BYTEA_ARRAY),
+            (&outgoing, Type::BYTEA_ARRAY),
+        ];
+        let totals = self.list_typed(&sql, &params, totals).await?;
         totals.first().copied().ok_or_else(|| ReadError::Broken("a sum returned no row".into()))
     }
 }

@@ -5,6 +5,7 @@
 
 use holdfast_model::ReadError;
 use tokio_postgres::Row;
+use tokio_postgres::types::{ToSql, Type};
 
 use super::read::{PgReader, period};
 
@@ -44,13 +45,14 @@ impl PgReader {
             return Ok(range);
         }
         let (since, until) = period(since_ms, until_ms);
+        let params: [(&(dyn ToSql + Sync), Type); 2] = [(&since, Type::FLOAT8), (&until, Type::FLOAT8)];
         let in_period = format!("{time} >= to_timestamp($1) AND {time} < to_timestamp($2)");
         let rows = format!("holdfast.{table} WHERE {}", range.condition());
         // Narrowing reads the whole period. It gains nothing if that has both ends, as when a client reads on until now.
         let [first, last] =
             ["ASC", "DESC"].map(|way| format!("(SELECT {time} FROM {rows} ORDER BY sequence {way} LIMIT 1)"));
         let outside = format!("SELECT FROM ({first} UNION ALL {last}) AS ends WHERE NOT ({in_period})");
-        if self.list(&outside, &[&since, &until], |_| Ok(())).await?.is_empty() {
+        if self.list_typed(&outside, &params, |_| Ok(())).await?.is_empty() {
             return Ok(range);
         }
         // The addition keeps the planner from walking along the sequences until it meets the period.
@@ -58,7 +60,7 @@ impl PgReader {
             "SELECT COALESCE(min(sequence + 0), 1), COALESCE(max(sequence + 0), 0) FROM {rows} AND {in_period}"
         );
         let decode = |row: &Row| Ok(Sequences { first: row.try_get(0)?, last: row.try_get(1)? });
-        Ok(self.list(&sql, &[&since, &until], decode).await?.pop().unwrap_or(range))
+        Ok(self.list_typed(&sql, &params, decode).await?.pop().unwrap_or(range))
     }
 }
 

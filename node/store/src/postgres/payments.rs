@@ -9,7 +9,7 @@ use holdfast_model::{
 };
 use holdfast_postgres::Failure;
 use tokio_postgres::Row;
-use tokio_postgres::types::Json;
+use tokio_postgres::types::{Json, ToSql, Type};
 
 use super::from_bigint;
 use super::pages::{Sequences, bigint};
@@ -46,11 +46,13 @@ impl PgReader {
         let (since, until) = period(filter.since_ms, filter.until_ms);
         let label = filter.label.as_deref().map(|label| text(label).into_bytes());
         let limit = i64::from(limit);
+        let params: [(&(dyn ToSql + Sync), Type); 4] =
+            [(&since, Type::FLOAT8), (&until, Type::FLOAT8), (&label, Type::BYTEA), (&limit, Type::INT8)];
         // The status page and the metrics must not wait for other lists.
         if limit <= FEW && *filter == PaymentFilter::default() {
-            return self.rows(&sql, &[&since, &until, &label, &limit], payment).await;
+            return self.rows_typed(&sql, &params, payment).await;
         }
-        self.list(&sql, &[&since, &until, &label, &limit], payment).await
+        self.list_typed(&sql, &params, payment).await
     }
 
     /// How much the node has received within this time. Only its newest thousand inbound payments count, which bounds the work.
@@ -140,10 +142,14 @@ impl PgReader {
 
     /// The same for several payments. Each part comes with its payment's id, and whether that is inbound.
     pub async fn parts_of_all(&self, ids: &[[u8; 32]]) -> Result<Vec<(([u8; 32], bool), PartRow)>, ReadError> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
         let columns = PART.replace(" FROM holdfast.", ", payment_id, direction = 'inbound' FROM holdfast.");
         let ids: Vec<&[u8]> = ids.iter().map(<[u8; 32]>::as_slice).collect();
         let decode = |row: &Row| Ok(((array(row.try_get(9)?)?, row.try_get(10)?), part(row)?));
-        self.list(&format!("{columns} WHERE payment_id = ANY ($1) ORDER BY sequence"), &[&ids], decode).await
+        let sql = format!("{columns} WHERE payment_id = ANY ($1) ORDER BY sequence");
+        self.list_typed(&sql, &[(&ids, Type::BYTEA_ARRAY)], decode).await
     }
 
     pub async fn payment_count(&self, filter: &PaymentFilter) -> Result<i64, ReadError> {

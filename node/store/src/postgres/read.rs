@@ -10,7 +10,7 @@ use futures::FutureExt;
 use holdfast_model::{ChannelRow, ChannelState, Opening, Page, PeerRow, ReadError};
 use holdfast_postgres::{Deadline, Durability, Failure, PgConfig, Purpose, Session, answered};
 use tokio::runtime::Handle;
-use tokio::sync::{Mutex, OnceCell, Semaphore};
+use tokio::sync::{Mutex, OnceCell, Semaphore, SemaphorePermit};
 use tokio_postgres::Row;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{Json, ToSql, Type};
@@ -199,7 +199,7 @@ impl PgReader {
     /// All small records of one namespace, by key.
     pub async fn records(&self, primary: &str) -> Result<Vec<(String, Vec<u8>)>, ReadError> {
         let sql = "SELECT key, value FROM holdfast.kv WHERE primary_namespace = $1 ORDER BY key";
-        self.rows_typed(sql, &[(&primary, Type::TEXT)], |row| Ok((row.try_get(0)?, row.try_get(1)?))).await
+        self.lookup(sql, &[&primary], |row| Ok((row.try_get(0)?, row.try_get(1)?))).await
     }
 
     /// The id and network of the node that the database belongs to; none before the first replica led.
@@ -343,7 +343,26 @@ impl PgReader {
         params: &[&(dyn ToSql + Sync)],
         decode: impl Fn(&Row) -> Result<T, Failure>,
     ) -> Result<Vec<T>, ReadError> {
-        let Ok(Ok(_turn)) = tokio::time::timeout(QUERY.limit, self.list_turns.acquire()).await else {
+        let _turn = self.list_turn().await?;
+        let rows = self.ask(&self.lists, |on| async move { on.session.client.query(sql, params).await }).await?;
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
+    /// Like [`Self::list`], in the single round trip of [`Self::rows_typed`].
+    pub(super) async fn list_typed<T>(
+        &self,
+        sql: &str,
+        params: &[(&(dyn ToSql + Sync), Type)],
+        decode: impl Fn(&Row) -> Result<T, Failure>,
+    ) -> Result<Vec<T>, ReadError> {
+        let _turn = self.list_turn().await?;
+        let rows = self.ask(&self.lists, |on| async move { on.session.client.query_typed(sql, params).await }).await?;
+        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+    }
+
+    /// Waits until one more query may use the connection for lists.
+    async fn list_turn(&self) -> Result<SemaphorePermit<'_>, ReadError> {
+        let Ok(Ok(turn)) = tokio::time::timeout(QUERY.limit, self.list_turns.acquire()).await else {
             return Err(ReadError::Unavailable("it is busy with other lists: ask for fewer at once".into()));
         };
         // A standby may lag, so lists leave it together with the other queries.
@@ -351,8 +370,7 @@ impl PgReader {
         if !uses_standby {
             self.lists.current.lock().await.take_if(|open| open.is_to_standby());
         }
-        let rows = self.ask(&self.lists, |on| async move { on.session.client.query(sql, params).await }).await?;
-        rows.iter().map(decode).collect::<Result<_, _>>().map_err(read_error)
+        Ok(turn)
     }
 
     /// Like [`Self::rows`], in one round trip instead of two: Postgres need not be asked for the parameters' types.

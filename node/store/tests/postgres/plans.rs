@@ -62,6 +62,7 @@ async fn frequent_queries_are_not_planned_each_time() {
         reader.show_reach(Reach { chain: Some(7), ..Reach::default() }).await.unwrap();
         reader.candidates().await.unwrap();
         reader.leadership(0).await.unwrap();
+        reader.records("revoked-tokens").await.unwrap();
     }
     let plans = server.log().matches("PLANNER STATISTICS").count();
     assert!((1..ROUNDS).contains(&plans), "{ROUNDS} rounds took {plans} plans");
