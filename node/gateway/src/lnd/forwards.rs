@@ -30,8 +30,9 @@ pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc:
         let totals = ask!(call, list_forwards, request).await?.totals;
         Ok::<u64, Status>(unsigned(totals.unwrap_or_default().fee_msat / 1000))
     };
-    let (day_fee_sum, week_fee_sum, month_fee_sum, channels) =
-        tokio::try_join!(sum(1), sum(7), sum(30), call.channels(false))?;
+    let (month_fee_sum, channels) = tokio::try_join!(sum(30), call.channels(false))?;
+    // The month includes the shorter periods, and many nodes forward nothing.
+    let (day_fee_sum, week_fee_sum) = if month_fee_sum == 0 { (0, 0) } else { tokio::try_join!(sum(1), sum(7))? };
     let fees = channels.into_iter().filter(is_open).map(|channel| lnrpc::ChannelFeeReport {
         chan_id: chan_id(&channel.short_channel_id),
         channel_point: channel.funding_outpoint,

@@ -232,7 +232,6 @@ pub async fn transactions(
         }
     };
     let (start, end) = (height(request.start_height, 0), height(request.end_height, i32::MAX));
-    call.fence_withdrawals().await?;
     let selection = v1::ListTransactionsRequest {
         from_height: start.min(end),
         to_height: Some(start.max(end)).filter(|height| *height < i32::MAX),
@@ -242,7 +241,9 @@ pub async fn transactions(
         ..Default::default()
     };
     let most = if request.max_transactions == 0 { u32::MAX } else { request.max_transactions };
-    let tip = call.proven_height().await?;
+    // Both must precede the list, in any order.
+    let (fenced, tip) = tokio::join!(call.fence_withdrawals(), call.proven_height());
+    let tip = fenced.and(tip)?;
     let page = select(&call, selection, most as usize).await?;
     let mut transactions: Vec<_> = page.into_iter().map(|listed| transaction(listed, tip)).collect();
     sort(&mut transactions, request.reverse);
