@@ -38,6 +38,8 @@ const LOOK: Duration = Duration::from_secs(1);
 const FRESH: Duration = Duration::from_secs(5);
 /// A leader that has refused to list a macaroon, for example because of the gateway's role, is left alone for this long.
 const AFTER_REFUSAL: Duration = Duration::from_secs(60);
+/// How often the gateway looks for macaroons that nobody has used for days.
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
 /// The doctor hears of only so many macaroons that expire.
 const MOST_REPORTED: usize = 20;
 
@@ -201,20 +203,38 @@ impl Access {
     /// Runs until dropped. Adds the macaroons that clients use to the node's list, which may lack older ones.
     pub async fn keep_listed(&self, node: &Node) {
         let mut terms = self.term.subscribe();
+        let mut revocations = self.revoked.subscribe();
         loop {
-            sleep(LOOK).await;
             let busy = self.busy();
             self.in_use.prune(&self.revoked.borrow(), &busy, unix_now());
-            let Some(term) = *terms.borrow_and_update() else { continue };
-            for (id, rights) in self.in_use.unlisted(term) {
-                if let Err(error) = list::register(node, &self.key, &id, &rights).await {
-                    tracing::info!(token = id, %error, "cannot add a macaroon to the node's list");
-                    let _ = timeout(AFTER_REFUSAL, terms.changed()).await;
-                    break;
-                }
-                self.in_use.mark_listed(&id, &rights, term);
+            let term = *terms.borrow_and_update();
+            if let Some(term) = term
+                && !self.register_unlisted(node, term).await
+            {
+                let _ = timeout(AFTER_REFUSAL, terms.changed()).await;
+                continue;
+            }
+            // A client could show wider rights with each call, and each registration costs a commit.
+            sleep(LOOK).await;
+            tokio::select! {
+                () = self.in_use.changed() => {}
+                _ = terms.changed() => {}
+                _ = revocations.changed() => {}
+                () = sleep(PRUNE_INTERVAL) => {}
             }
         }
+    }
+
+    /// Returns whether the leader of `term` has taken all macaroons that its list may lack.
+    async fn register_unlisted(&self, node: &Node, term: i64) -> bool {
+        for (id, rights) in self.in_use.unlisted(term) {
+            if let Err(error) = list::register(node, &self.key, &id, &rights).await {
+                tracing::info!(token = id, %error, "cannot add a macaroon to the node's list");
+                return false;
+            }
+            self.in_use.mark_listed(&id, &rights, term);
+        }
+        true
     }
 
     /// Counts the macaroons in use that have expired or soon will.

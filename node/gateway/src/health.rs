@@ -55,7 +55,9 @@ async fn look_for_replicas(gateway: Arc<Gateway>, reached: watch::Sender<Instant
     let replicas = gateway.node.replicas();
     let endpoints: Vec<_> = replicas.endpoints.iter().map(ToString::to_string).collect();
     loop {
-        sleep(LOOK).await;
+        // The silence cannot be long enough any sooner.
+        let left = (SILENCE / 2).saturating_sub(gateway.access.silence().unwrap_or_default());
+        sleep(left.max(LOOK)).await;
         if gateway.access.silence() < Some(SILENCE / 2) {
             continue;
         }

@@ -4,6 +4,7 @@
 use std::collections::{HashMap, HashSet};
 
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use super::list::{Expiry, Rights};
 
@@ -12,9 +13,12 @@ const DAY_S: i64 = 86_400;
 const REMEMBERED_S: i64 = 7 * DAY_S;
 const WARNING_S: i64 = 14 * DAY_S;
 
-/// The macaroons by their ids. Only the key makes ids, so strangers cannot fill it.
 #[derive(Default)]
-pub struct InUse(Mutex<HashMap<String, Used>>);
+pub struct InUse {
+    /// The macaroons by their ids. Only the key makes ids, so strangers cannot fill it.
+    all: Mutex<HashMap<String, Used>>,
+    news: Notify,
+}
 
 struct Used {
     /// The widest rights that any call has shown.
@@ -30,6 +34,7 @@ impl InUse {
         let mut all = self.lock();
         let Some(used) = all.get_mut(id) else {
             all.insert(id.to_owned(), Used { rights, last_call_s: now_s, listed_in: None });
+            self.news.notify_one();
             return;
         };
         used.last_call_s = now_s;
@@ -37,7 +42,13 @@ impl InUse {
         if widest != used.rights {
             used.rights = widest;
             used.listed_in = None;
+            self.news.notify_one();
         }
+    }
+
+    /// Waits until a call has shown a new macaroon or wider rights since the last wait.
+    pub async fn changed(&self) {
+        self.news.notified().await;
     }
 
     /// Returns the macaroons that the list may lack in this term. Any new term may have begun with a restored database.
@@ -77,12 +88,14 @@ impl InUse {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Used>> {
-        self.0.lock()
+        self.all.lock()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::{super::testing::shop, *};
 
     fn until(expiry: Expiry) -> Rights {
@@ -102,6 +115,16 @@ mod tests {
         in_use.note("shop", wide.clone(), 0);
         in_use.mark_listed("shop", &narrow, 1);
         assert_eq!(in_use.unlisted(1), [("shop".to_owned(), wide)]);
+    }
+
+    #[test]
+    fn only_a_new_macaroon_or_wider_rights_wake_the_loop_that_registers() {
+        let in_use = InUse::default();
+        let wakes = [Expiry::Unknown, Expiry::Unknown, Expiry::Never, Expiry::Unknown].map(|expiry| {
+            in_use.note("shop", until(expiry), 0);
+            in_use.changed().now_or_never().is_some()
+        });
+        assert_eq!(wakes, [true, false, true, false]);
     }
 
     #[test]
