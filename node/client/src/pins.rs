@@ -2,6 +2,7 @@
 
 use std::{
     any::Any,
+    collections::HashMap,
     fmt,
     path::{Path, PathBuf},
     str::FromStr,
@@ -24,7 +25,11 @@ use holdfast_proto::{
 };
 use lightning_invoice::{Bolt11Invoice, Bolt11InvoiceDescriptionRef};
 use miniscript::{Descriptor, DescriptorPublicKey};
+use parking_lot::Mutex;
 use serde::Deserialize;
+
+/// When this many invoices have passed, all are forgotten. That bounds their memory to 3 MB.
+const REMEMBERED: usize = 20_000;
 
 /// What `holdfast-signer pins` has printed.
 #[derive(Debug)]
@@ -33,6 +38,15 @@ pub struct Pins {
     network: Network,
     descriptors: Vec<Descriptor<DescriptorPublicKey>>,
     secp: Secp256k1<VerifyOnly>,
+    /// The invoices that have passed, by the hash of their text. Each lookup, list and event would verify them again.
+    passed: Mutex<HashMap<sha256::Hash, OwnInvoice>>,
+}
+
+/// What an invoice of the pinned node says.
+#[derive(Clone, Copy, Debug)]
+struct OwnInvoice {
+    payment_hash: sha256::Hash,
+    amount_msat: Option<u64>,
 }
 
 impl Pins {
@@ -51,6 +65,7 @@ impl Pins {
                 network: parse(path, "network", &file.network)?,
                 descriptors,
                 secp: Secp256k1::verification_only(),
+                passed: Mutex::default(),
             })
         };
         read().map_err(|why: String| format!("pins: {why}: `holdfast-signer pins` prints this file"))
@@ -181,16 +196,25 @@ impl Pins {
         if given.invoice.is_empty() {
             return Ok(());
         }
-        let amount_msat = self.bolt11(&given.invoice, &given.payment_hash)?.amount_milli_satoshis();
+        let amount_msat = self.checked_amount_msat(&given.invoice, &given.payment_hash)?;
         Mismatch::unless(amount_msat.map(signed) == given.amount_msat, "an invoice for another amount")
     }
 
     fn payment(&self, given: &v1::Payment) -> Result<(), Mismatch> {
         let has_bolt11 = !given.invoice.bytes().all(|digit| digit.is_ascii_hexdigit());
         if has_bolt11 && given.direction() != v1::PaymentDirection::Outbound {
-            self.bolt11(&given.invoice, &given.payment_hash)?;
+            self.checked_amount_msat(&given.invoice, &given.payment_hash)?;
         }
         Ok(())
+    }
+
+    /// Checks like [`Self::bolt11`], but does not parse a text again that has passed with this hash.
+    fn checked_amount_msat(&self, text: &str, payment_hash: &str) -> Result<Option<u64>, Mismatch> {
+        let known = self.passed.lock().get(&sha256::Hash::hash(text.as_bytes())).copied();
+        match known {
+            Some(own) if own.payment_hash.to_string() == payment_hash => Ok(own.amount_msat),
+            _ => Ok(self.bolt11(text, payment_hash)?.amount_milli_satoshis()),
+        }
     }
 
     fn bolt11(&self, text: &str, payment_hash: &str) -> Result<Bolt11Invoice, Mismatch> {
@@ -202,6 +226,12 @@ impl Pins {
         // The node adds none, and a payer's wallet may prefer it.
         Mismatch::unless(invoice.fallbacks().is_empty(), "an invoice with an on-chain address")?;
         Mismatch::unless(invoice.payment_hash().to_string() == payment_hash, "an invoice with another hash")?;
+        let own = OwnInvoice { payment_hash: *invoice.payment_hash(), amount_msat: invoice.amount_milli_satoshis() };
+        let mut passed = self.passed.lock();
+        if passed.len() >= REMEMBERED {
+            passed.clear();
+        }
+        passed.insert(sha256::Hash::hash(text.as_bytes()), own);
         Ok(invoice)
     }
 }
@@ -269,16 +299,56 @@ impl Config for File {
 
 #[cfg(test)]
 mod tests {
-    use bitcoin::bip32::{Xpriv, Xpub};
+    use std::time::Duration;
+
+    use bitcoin::{
+        bip32::{Xpriv, Xpub},
+        secp256k1::SecretKey,
+    };
+    use lightning_invoice::{Currency, InvoiceBuilder, PaymentSecret};
 
     use super::*;
+
+    fn pinned(node_id: PublicKey, descriptors: Vec<Descriptor<DescriptorPublicKey>>) -> Pins {
+        let secp = Secp256k1::verification_only();
+        Pins { node_id, network: Network::Regtest, descriptors, secp, passed: Mutex::default() }
+    }
+
+    #[test]
+    fn an_invoice_that_has_passed_vouches_for_no_other_text_hash_or_amount() {
+        let secp = Secp256k1::new();
+        let [ours, theirs] = [1, 2].map(|byte| SecretKey::from_slice(&[byte; 32]).unwrap());
+        let hash = sha256::Hash::hash(b"tea");
+        let signed_by = |key: &SecretKey| {
+            let builder = InvoiceBuilder::new(Currency::Regtest)
+                .description("tea".into())
+                .amount_milli_satoshis(1000)
+                .payment_hash(hash)
+                .payment_secret(PaymentSecret([3; 32]))
+                .duration_since_epoch(Duration::from_secs(1_800_000_000))
+                .min_final_cltv_expiry_delta(42);
+            let invoice = builder.build_signed(|digest| secp.sign_ecdsa_recoverable(digest, key)).unwrap().to_string();
+            v1::Invoice { invoice, payment_hash: hash.to_string(), amount_msat: Some(1000), ..Default::default() }
+        };
+        let pins = pinned(ours.public_key(&secp), vec![]);
+        let answers = [
+            signed_by(&ours),
+            signed_by(&theirs),
+            v1::Invoice { payment_hash: "00".repeat(32), ..signed_by(&ours) },
+            v1::Invoice { amount_msat: Some(2000), ..signed_by(&ours) },
+        ];
+        for _ in 0..2 {
+            assert_eq!(answers.each_ref().map(|answer| pins.check(answer).is_ok()), [true, false, false, false]);
+        }
+        assert_eq!(pins.passed.lock().len(), 1);
+    }
 
     #[test]
     fn change_does_not_pass_for_a_receive_address() {
         let (network, secp) = (Network::Regtest, Secp256k1::new());
         let account = Xpub::from_priv(&secp, &Xpriv::new_master(network, &[7; 32]).unwrap());
         let descriptors = (0..2).map(|branch| format!("wpkh({account}/{branch}/*)").parse().unwrap()).collect();
-        let pins = Pins { node_id: account.public_key, network, descriptors, secp: Secp256k1::verification_only() };
+        let pins = pinned(account.public_key, descriptors);
         for (descriptor, is_change) in pins.descriptors.iter().zip([false, true]) {
             let wallet = v1::GetDescriptorsResponse { receive: descriptor.to_string(), ..Default::default() };
             assert_eq!(pins.check(&wallet).is_err(), is_change);
