@@ -276,10 +276,15 @@ impl<M: Machine + 'static> Committer<M> {
             let next = began + pace(taken.changes, began.elapsed());
             if !taken.batch.is_empty() {
                 channels_wait_until = interval.after_commit(began);
-                let commit = progress::patiently(store.commit(&taken.batch));
-                if let Err(error) = commit.instrument(trace::write(&taken.updates.span)).await {
-                    on_fatal(&error);
-                    return error;
+                let due_rows = self.queue.written_rows.take_due(&taken.batch.effects);
+                let payment_ids = due_rows.payment_ids();
+                let commit = progress::patiently(store.commit_and_read(&taken.batch, &payment_ids));
+                match commit.instrument(trace::write(&taken.updates.span)).await {
+                    Ok(rows) => due_rows.answer(rows),
+                    Err(error) => {
+                        on_fatal(&error);
+                        return error;
+                    }
                 }
             }
             // Fails only after a panic, which ends the process.

@@ -33,3 +33,4 @@ mod update_counts;
 #[cfg(test)]
 mod update_tests;
 mod used_ids;
+pub mod written_rows;

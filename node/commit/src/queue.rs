@@ -28,6 +28,7 @@ use super::{
     unrevoked::UnrevokedHtlcs,
     update_counts::UpdateCounts,
     used_ids::UsedIds,
+    written_rows::WrittenRows,
 };
 
 /// How long the row of a successful payment waits for its channel's next commit. A nearby peer answers sooner.
@@ -59,6 +60,7 @@ pub struct CommitQueue {
     pub used_ids: UsedIds,
     pub least_penalties: LeastPenalties,
     pub missed_events: MissedEvents,
+    pub written_rows: WrittenRows,
 }
 
 /// Proof that this thread holds the commit mutex, so that no commit is taken meanwhile. All that changes under one lock is
@@ -140,6 +142,7 @@ impl Default for CommitQueue {
             used_ids: UsedIds::default(),
             least_penalties: LeastPenalties::default(),
             missed_events: MissedEvents::default(),
+            written_rows: WrittenRows::default(),
         }
     }
 }

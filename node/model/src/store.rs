@@ -4,12 +4,21 @@ use std::{collections::HashMap, fmt, ops::Range, sync::Arc};
 
 use async_trait::async_trait;
 
-use crate::batch::{Batch, Deposit, KvKey, MonitorKey};
+use crate::{
+    batch::{Batch, Deposit, KvKey, MonitorKey},
+    rows::PaymentRow,
+};
 
 /// Stores batches. `commit` returns only when the batch is durable, or can never be.
 #[async_trait]
 pub trait Store: Send + Sync {
-    async fn commit(&self, batch: &Batch) -> Result<(), CommitError>;
+    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
+        self.commit_and_read(batch, &[]).await.map(drop)
+    }
+
+    /// Commits the batch, and returns the payments with these ids as it has left them, in both directions. If only the
+    /// read fails, the batch still counts, and no rows are returned.
+    async fn commit_and_read(&self, batch: &Batch, payment_ids: &[[u8; 32]]) -> Result<Vec<PaymentRow>, CommitError>;
 
     /// Begins to replace a monitor and its updates with a snapshot that is no newer than the last batch. Later batches
     /// do not wait for it. The store may drop it.

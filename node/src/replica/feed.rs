@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use holdfast_api::{EventPage, EventSource, LOOK};
-use holdfast_model::{Batch, CommitError, Direction, Effect, PaymentChange, PaymentStatus, Snapshot, Store};
+use holdfast_model::{
+    Batch, CommitError, Direction, Effect, PaymentChange, PaymentRow, PaymentStatus, Snapshot, Store,
+};
 use holdfast_onchain::withdrawals::{events::Report, record::Withdrawal};
 use holdfast_ops::tick;
 use holdfast_proto::{
@@ -171,8 +173,8 @@ impl<S> Drop for Waking<S> {
 
 #[async_trait]
 impl<S: Store> Store for Waking<S> {
-    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
-        self.store.commit(batch).await?;
+    async fn commit_and_read(&self, batch: &Batch, payment_ids: &[[u8; 32]]) -> Result<Vec<PaymentRow>, CommitError> {
+        let rows = self.store.commit_and_read(batch, payment_ids).await?;
         let has = |fits: fn(&PaymentChange) -> bool| {
             batch.effects.iter().any(|effect| matches!(effect, Effect::Payment(change) if fits(change)))
         };
@@ -184,7 +186,7 @@ impl<S: Store> Store for Waking<S> {
             self.deposits.send_replace(());
         }
         self.last_write.note();
-        Ok(())
+        Ok(rows)
     }
 
     async fn compact(&self, snapshot: Snapshot) {

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_model::{Batch, CommitError, Snapshot, Store};
+use holdfast_model::{Batch, CommitError, PaymentRow, Snapshot, Store};
 use parking_lot::Mutex;
 use prometheus_client::{
     collector::Collector,
@@ -36,10 +36,10 @@ impl<S> Measured<S> {
 
 #[async_trait::async_trait]
 impl<S: std::ops::Deref<Target: Store> + Send + Sync> Store for Measured<S> {
-    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
+    async fn commit_and_read(&self, batch: &Batch, payment_ids: &[[u8; 32]]) -> Result<Vec<PaymentRow>, CommitError> {
         let began = Instant::now();
         self.times.set(Some(began));
-        let result = self.store.commit(batch).await;
+        let result = self.store.commit_and_read(batch, payment_ids).await;
         self.times.set(None);
         if result.is_ok() {
             self.times.seconds.observe(began.elapsed().as_secs_f64());

@@ -2,6 +2,8 @@
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use holdfast_model::PaymentRow;
+
 use super::*;
 
 /// What happened, in order.
@@ -64,7 +66,7 @@ const FENCED: CommitError = CommitError::Fenced { ours: 1, newest: 2 };
 
 #[async_trait::async_trait]
 impl Store for Term {
-    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
+    async fn commit_and_read(&self, batch: &Batch, _: &[[u8; 32]]) -> Result<Vec<PaymentRow>, CommitError> {
         assert!(batch.manager.is_some() && batch.monitors.len() == 1, "{batch:?}");
         let left = self.accepts.load(Ordering::SeqCst);
         if left == 0 {
@@ -72,7 +74,7 @@ impl Store for Term {
         }
         self.accepts.store(left - 1, Ordering::SeqCst);
         self.story.lock().push("stored");
-        Ok(())
+        Ok(Vec::new())
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{OnceLock, mpsc::Sender};
 
 use bitcoin::Network;
-use holdfast_model::{Batch, CommitError, Loaded, MonitorKey, Snapshot, Store, Versions, to_bigint};
+use holdfast_model::{Batch, CommitError, Loaded, MonitorKey, PaymentRow, Snapshot, Store, Versions, to_bigint};
 use holdfast_postgres::{Deadline, Failure, Patience, PgConfig, Session, answered, committed};
 use tokio::sync::{Mutex, watch};
 use tokio::time::timeout;
@@ -14,7 +14,9 @@ use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, Statement};
 
 use super::chunks::{self, Difference, Hashes, Tree};
+use super::lookups::Lookups;
 use super::migrate::{self, SchemaState};
+use super::payments::{PAYMENT, payment};
 use super::purpose;
 use super::revoked::MovedBytes;
 use super::rows::Rows;
@@ -52,7 +54,7 @@ pub struct StoreStats {
 }
 
 struct Writer {
-    session: Option<(Session, Statement)>,
+    session: Option<WriteSession>,
     /// The number of the last batch of this term that is known to be committed.
     sequence: i64,
     /// The chunks that the database holds.
@@ -63,10 +65,39 @@ struct Writer {
     in_doubt: bool,
 }
 
+struct WriteSession {
+    session: Session,
+    /// [`COMMIT`], prepared.
+    statement: Statement,
+    lookups: Lookups,
+}
+
+impl WriteSession {
+    fn new(session: Session, statement: Statement) -> Self {
+        Self { session, statement, lookups: Lookups::default() }
+    }
+
+    /// Returns no rows after a failure, which the caller's own query will then report.
+    async fn payments(&self, ids: &[[u8; 32]]) -> Vec<PaymentRow> {
+        if ids.is_empty() {
+            return Vec::new();
+        }
+        let sql = format!("{PAYMENT} FROM holdfast.payments WHERE payment_id = ANY ($1)");
+        let ids: Vec<&[u8]> = ids.iter().map(<[u8; 32]>::as_slice).collect();
+        let rows = self.lookups.query(&self.session.client, &sql, &[&ids]).await.unwrap_or_default();
+        rows.iter().map(payment).collect::<Result<Vec<_>, _>>().unwrap_or_default()
+    }
+}
+
 enum Verdict {
-    Committed,
-    Fenced { newest: u64 },
-    Gap { newest_batch: i64 },
+    /// Has the payments that were read after the commit.
+    Committed(Vec<PaymentRow>),
+    Fenced {
+        newest: u64,
+    },
+    Gap {
+        newest_batch: i64,
+    },
     Refused(String),
 }
 
@@ -197,8 +228,8 @@ impl PgStore {
         }
         saw_batch(config, term, sequence);
         let (statement, ()) = futures::try_join!(client.prepare(COMMIT), sequences::catch_up(client))?;
-        let writer =
-            Writer { session: Some((session, statement)), sequence, stored, manager: Tree::default(), in_doubt: false };
+        let session = Some(WriteSession::new(session, statement));
+        let writer = Writer { session, sequence, stored, manager: Tree::default(), in_doubt: false };
         Ok(Ok(Self {
             config: config.clone(),
             term,
@@ -211,7 +242,7 @@ impl PgStore {
     }
 
     /// The inner error is the newest term, if it is not ours.
-    async fn connect(&self) -> Result<Result<(Session, Statement), u64>, Failure> {
+    async fn connect(&self) -> Result<Result<WriteSession, u64>, Failure> {
         let session = Session::connect(&self.config, purpose::WRITE).await?;
         if let Some(copies) = self.config.copies {
             session.must_keep(copies, self.config.table).await?;
@@ -223,36 +254,34 @@ impl PgStore {
         if session.warned() {
             return Err(Failure::Away("the server sent a warning on a new session".into()));
         }
-        Ok(Ok((session, statement)))
+        Ok(Ok(WriteSession::new(session, statement)))
     }
 
     /// `None` if the monitor is gone, or our term is over.
-    async fn version(
-        &self,
-        session: &mut Option<(Session, Statement)>,
-        key: MonitorKey,
-    ) -> Result<Option<String>, Failure> {
+    async fn version(&self, session: &mut Option<WriteSession>, key: MonitorKey) -> Result<Option<String>, Failure> {
         if session.is_none() {
             *session = self.connect().await?.ok();
         }
-        let Some((session, _)) = session else { return Ok(None) };
+        let Some(WriteSession { session, .. }) = session else { return Ok(None) };
         snapshots::version(&session.client, key).await
     }
 
     async fn attempt(
         &self,
-        session: &mut Option<(Session, Statement)>,
+        session: &mut Option<WriteSession>,
         sequence: i64,
         rows: &Rows<'_>,
         manager: Option<&ManagerRows<'_>>,
+        payment_ids: &[[u8; 32]],
     ) -> Result<Verdict, Failure> {
-        let (session, statement) = match session {
+        let writing: &WriteSession = match session {
             Some(ready) => ready,
             None => match self.connect().await? {
                 Ok(connected) => session.insert(connected),
                 Err(newest) => return Ok(Verdict::Fenced { newest }),
             },
         };
+        let WriteSession { session, statement, .. } = writing;
         let none = ManagerRows::default();
         let chunks = manager.unwrap_or(&none);
         let effects = rows.effects.as_ref().map(|effects| effects.to_string().into_bytes());
@@ -279,12 +308,15 @@ impl PgStore {
         ];
         // A batch that may not have reached the standby is sent once more. The new session's first write then waits for it.
         let commit = async {
-            match session.client.query_one(&*statement, values).await {
+            match session.client.query_one(statement, values).await {
                 Err(error) if error.code().is_some_and(blames_content) => Ok(Err(error)),
                 answer => answer.map(Ok),
             }
         };
-        let row = match session.durably(self.config.copies, self.config.table, commit).await? {
+        // The read is sent right behind the commit, so it sees the batch and shares its round trip.
+        let durable = session.durably(self.config.copies, self.config.table, commit);
+        let (answer, payments) = tokio::join!(biased; durable, writing.payments(payment_ids));
+        let row = match answer? {
             Ok(row) => row,
             Err(refusal) => {
                 // A server that is out of transaction ids answers every write with class 54. That is an outage.
@@ -293,7 +325,7 @@ impl PgStore {
             }
         };
         match row.try_get(0)? {
-            "committed" => Ok(Verdict::Committed),
+            "committed" => Ok(Verdict::Committed(payments)),
             "fenced" => Ok(Verdict::Fenced { newest: from_bigint(row.try_get(1)?) }),
             "gap" => Ok(Verdict::Gap { newest_batch: row.try_get(2)? }),
             other => Err(Failure::Wrong(format!("unknown verdict: {other}"))),
@@ -303,7 +335,7 @@ impl PgStore {
 
 #[async_trait::async_trait]
 impl Store for PgStore {
-    async fn commit(&self, batch: &Batch) -> Result<(), CommitError> {
+    async fn commit_and_read(&self, batch: &Batch, payment_ids: &[[u8; 32]]) -> Result<Vec<PaymentRow>, CommitError> {
         let rows = Rows::of(batch).map_err(CommitError::Refused)?;
         let mut guard = self.writer.lock().await;
         let writer = &mut *guard;
@@ -317,7 +349,8 @@ impl Store for PgStore {
         let sequence = writer.sequence + 1;
         let mut patience = Patience::new("commit");
         let verdict = loop {
-            match committed(&self.config, self.attempt(&mut writer.session, sequence, &rows, manager.as_ref())).await {
+            let attempt = self.attempt(&mut writer.session, sequence, &rows, manager.as_ref(), payment_ids);
+            match committed(&self.config, attempt).await {
                 Ok(verdict) => break Ok(verdict),
                 Err(Failure::Wrong(why)) => break Err(CommitError::Broken(why)),
                 Err(Failure::Away(why)) => {
@@ -331,8 +364,8 @@ impl Store for PgStore {
         patience.over();
         writer.in_doubt = false;
         let ours = from_bigint(self.term);
-        match verdict? {
-            Verdict::Committed => {}
+        let payments = match verdict? {
+            Verdict::Committed(payments) => payments,
             Verdict::Refused(why) => return Err(CommitError::Refused(why)),
             Verdict::Fenced { newest } if newest > ours => return Err(CommitError::Fenced { ours, newest }),
             Verdict::Fenced { newest } => {
@@ -346,7 +379,7 @@ impl Store for PgStore {
                     writer.sequence
                 )));
             }
-        }
+        };
         self.stats.commits.fetch_add(1, Ordering::Relaxed);
         if let Some(manager) = manager {
             let sent = manager.bytes.iter().map(|bytes| bytes.len() as u64).sum();
@@ -369,7 +402,7 @@ impl Store for PgStore {
         {
             writer.session = Some(session);
         }
-        Ok(())
+        Ok(payments)
     }
 
     async fn compact(&self, snapshot: Snapshot) {

@@ -244,7 +244,7 @@ fn page_end(before: Option<u64>) -> i64 {
     before.map_or(i64::MAX, |before| to_bigint("before", before).unwrap_or(i64::MAX))
 }
 
-const PAYMENT: &str =
+pub(super) const PAYMENT: &str =
     "SELECT payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure,
     invoice, offer, label, metadata, cancel_height, payer_note, (extract(epoch FROM created_at) * 1000)::bigint,
     (extract(epoch FROM updated_at) * 1000)::bigint, sequence, settle_sequence, sealed_preimage, custom_records,
@@ -268,7 +268,7 @@ fn settled_after(after: u64, last: Option<u64>) -> String {
     }
 }
 
-fn payment(row: &Row) -> Result<PaymentRow, Failure> {
+pub(super) fn payment(row: &Row) -> Result<PaymentRow, Failure> {
     use PaymentStatus::{Failed, Held, Pending, Succeeded};
     let kinds = [PaymentKind::Bolt11, PaymentKind::Keysend, PaymentKind::Offer, PaymentKind::Refund];
     Ok(PaymentRow {

@@ -48,6 +48,22 @@ async fn a_batch_that_uses_an_idempotency_key_twice_is_refused() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_commit_returns_payments_as_it_has_left_them() {
+    let server = Server::quick().await;
+    let (_leadership, store) = open(&server.config()).await;
+    let reader = PgReader::new(server.config());
+    // The first read has to be prepared. Only the second is sent together with its commit.
+    for status in [PaymentStatus::Pending, PaymentStatus::Succeeded] {
+        let changes = batch([1, 2].map(|id| Effect::Payment(payment(id, Direction::Outbound, status))).into());
+        let rows = store.commit_and_read(&changes, &[[1; 32], [3; 32]]).await.unwrap();
+        assert_eq!(rows, reader.payments_with_id([1; 32]).await.unwrap());
+        assert_eq!(rows[0].status, status);
+    }
+    let again = batch(vec![Effect::Payment(payment(1, Direction::Outbound, PaymentStatus::Pending))]);
+    assert!(matches!(store.commit_and_read(&again, &[[1; 32]]).await, Err(CommitError::Refused(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn only_recent_successes_count_as_received_or_sent() {
     let server = Server::quick().await;
     let (_leadership, store) = open(&server.config()).await;
