@@ -25,9 +25,10 @@ use lightning::{
     types::payment::{PaymentHash, PaymentPreimage},
 };
 use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
+use tokio::sync::OwnedMutexGuard;
 use zeroize::Zeroizing;
 
-use super::{Receiving, holds::MARGIN_BLOCKS};
+use super::{Receiving, arrivals::Watched, holds::MARGIN_BLOCKS};
 use crate::{bolt11::Draft, expiry::Expired, records::invoice_message, texts};
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
@@ -43,30 +44,64 @@ const MAX_METADATA_BYTES: usize = 512;
 /// In all given hints together. More could exceed the length that payers parse.
 const MAX_HINT_HOPS: usize = 20;
 
+/// A hash that the caller has chosen. Until the invoice's row is durable, only this keeps a second request from using it.
+struct ChosenHash<'a> {
+    hash: PaymentHash,
+    preimage: Option<PaymentPreimage>,
+    /// Whether the database had a payment to us with this hash, when the watch had begun.
+    has_row: bool,
+    /// Declared before the turn, and so dropped first: only one caller may watch a hash at a time.
+    watched: Watched<'a>,
+    _turn: OwnedMutexGuard<()>,
+}
+
 impl Receiving {
     pub async fn create_invoice(self: &Arc<Self>, request: v1::CreateInvoiceRequest) -> Result<v1::Invoice, Error> {
         let key = key(&request)?;
         let (this, place) = (self.clone(), self.backlog.invoices.enter()?);
         let _turn = self.backlog.bursts.admit(|| self.calls.queue().has_traffic()).await;
         self.calls.must_run()?;
-        let made = self.calls.once(key, move |asked| async move {
-            let (payment_hash, expired) = match asked {
-                Asked::Before(payment_hash) => (payment_hash, Expired::read(this.calls.reader()).await?),
-                Asked::Now(key) => (this.new_invoice(request, key, place).await?, Expired::default()),
-            };
-            let row = this.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
-            invoice_message(row.ok_or_else(|| Error::Internal("a committed invoice has no row".into()))?, &expired)
+        let made = self.calls.once_with_lookup(key, move |lookup| async move {
+            let (asked, chosen) = tokio::join!(lookup, this.reserve_chosen_hash(&request));
+            match asked? {
+                Asked::Before(payment_hash) => {
+                    let expired = Expired::read(this.calls.reader()).await?;
+                    invoice_message(this.inbound_row(payment_hash).await?, &expired)
+                }
+                Asked::Now(key) => {
+                    let row = this.new_invoice(request, chosen?, key, place).await?;
+                    invoice_message(row, &Expired::default())
+                }
+            }
         });
         made.await
     }
 
-    /// Returns the invoice's payment hash once the invoice is durable.
+    /// Returns `None` if the request leaves the hash to the node.
+    async fn reserve_chosen_hash(&self, request: &v1::CreateInvoiceRequest) -> Result<Option<ChosenHash<'_>>, Error> {
+        let given_hash = optional_hash("payment_hash", &request.payment_hash)?.map(PaymentHash);
+        let preimage = optional_hash("preimage", &request.preimage)?.map(PaymentPreimage);
+        if is_hold(request) && preimage.is_some() {
+            return Err(Error::misuse(
+                "preimage",
+                "excludes hold and payment_hash: to hold a payment, give only its hash",
+            ));
+        }
+        let Some(hash) = given_hash.or(preimage.map(PaymentHash::from)) else { return Ok(None) };
+        let turn = self.beginning.take(&format!("invoice {hash}")).await;
+        let watched = self.arrivals.watch(hash.0);
+        let has_row = self.has_row(hash.0).await?;
+        Ok(Some(ChosenHash { hash, preimage, has_row, watched, _turn: turn }))
+    }
+
+    /// Returns the invoice's row once it is durable.
     async fn new_invoice(
         &self,
         request: v1::CreateInvoiceRequest,
+        chosen: Option<ChosenHash<'_>>,
         key: Option<Key>,
         place: BacklogPermit,
-    ) -> Result<[u8; 32], Error> {
+    ) -> Result<PaymentRow, Error> {
         self.calls.must_sign()?;
         // Some payers take 0 for "any amount", and others refuse it.
         let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;
@@ -76,28 +111,16 @@ impl Receiving {
         if expiry == 0 {
             return Err(Error::misuse("expiry", "must be at least a second"));
         }
-        let given_hash = optional_hash("payment_hash", &request.payment_hash)?.map(PaymentHash);
-        let holds = request.hold || given_hash.is_some();
-        let preimage = optional_hash("preimage", &request.preimage)?.map(PaymentPreimage);
-        if holds && preimage.is_some() {
-            return Err(Error::misuse(
-                "preimage",
-                "excludes hold and payment_hash: to hold a payment, give only its hash",
-            ));
-        }
-        let given_hash = given_hash.or(preimage.map(PaymentHash::from));
+        let holds = is_hold(&request);
+        let given_hash = chosen.as_ref().map(|chosen| chosen.hash);
+        let preimage = chosen.as_ref().and_then(|chosen| chosen.preimage);
         texts::must_lack_nul("description", &request.description)?;
         let description_hash = optional_hash("description_hash", &request.description_hash)?;
         if description_hash.is_some() && !request.description.is_empty() {
             return Err(Error::misuse("description_hash", "excludes description: give only one of them"));
         }
-        // Until the row is durable, nothing else shows a second request that the hash is taken.
-        let mut _only_one = None;
-        let mut watched = None;
-        if let Some(given) = given_hash {
-            _only_one = Some(self.beginning.take(&format!("invoice {given}")).await);
-            watched = Some(self.arrivals.watch(given.0));
-            self.must_be_unused(given.0).await?;
+        if let Some(chosen) = &chosen {
+            self.must_be_unused(chosen).await?;
         }
         let label = parse::label(request.label)?;
         let metadata = hex::decode(&request.metadata).map_err(|_| Error::misuse("metadata", "must be hex"))?;
@@ -150,7 +173,7 @@ impl Receiving {
         let payment_hash = payment_hash.0;
         let record = |locked: &CommitLock<'_>, invoice: Bolt11Invoice| {
             // Somebody who knows the preimage may have paid the hash while the signer worked.
-            if watched.is_some_and(|it| it.has_ended() || self.claims.contains(locked, &payment_hash)) {
+            if chosen.as_ref().is_some_and(|it| it.watched.has_ended() || self.claims.contains(locked, &payment_hash)) {
                 return Err(exists(payment_hash));
             }
             if self.expiry.is_ahead(since_epoch().as_secs()) {
@@ -163,6 +186,7 @@ impl Receiving {
             self.expiry.created(locked, &invoice);
             let row =
                 PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
+            let written = self.calls.queue().written_rows.request(payment_hash, row.direction, row.status);
             self.calls.queue().stateless_effect(Effect::Payment(PaymentChange {
                 amount_msat,
                 invoice: Some(invoice.to_string()),
@@ -175,14 +199,18 @@ impl Receiving {
                 self.calls.queue().stateless_effect(key.stands_for(KeyKind::Invoice, payment_hash));
             }
             // Under the mutex, or the commit may have begun, and this would wait for another one.
-            Ok(self.calls.committed())
+            Ok((self.calls.committed(), written))
         };
         let sign_and_record = || {
             let invoice = sign_unless_forwarding()?;
             self.calls.queue().with_state(|locked| record(locked, invoice))
         };
-        place.block(sign_and_record).await?.await?;
-        Ok(payment_hash)
+        let (committed, written) = place.block(sign_and_record).await?;
+        committed.await?;
+        match written.take() {
+            Some(row) => Ok(row),
+            None => self.inbound_row(payment_hash).await,
+        }
     }
 
     /// Encrypts or decrypts the preimage of a hash. Otherwise, a reader of the database who is on the payment's route
@@ -220,12 +248,18 @@ impl Receiving {
         })
     }
 
-    async fn must_be_unused(&self, payment_hash: [u8; 32]) -> Result<(), Error> {
+    async fn must_be_unused(&self, chosen: &ChosenHash<'_>) -> Result<(), Error> {
+        let payment_hash = chosen.hash.0;
         self.find_lost_deposit(payment_hash).await?.must_be_decided()?;
-        match self.calls.reader().payment_in(payment_hash, Direction::Inbound).await? {
-            Some(_) => Err(exists(payment_hash)),
-            None => self.imported.must_not_contain(payment_hash, Direction::Inbound).await,
+        // After a loss of commits, that search may have just restored the row.
+        if chosen.has_row || (self.restore.loss_accepted_ms().is_some() && self.has_row(payment_hash).await?) {
+            return Err(exists(payment_hash));
         }
+        self.imported.must_not_contain(payment_hash, Direction::Inbound).await
+    }
+
+    async fn has_row(&self, payment_hash: [u8; 32]) -> Result<bool, Error> {
+        Ok(self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?.is_some())
     }
 
     /// Blocks while the signer is unavailable.
@@ -252,6 +286,11 @@ impl Receiving {
 fn key(request: &v1::CreateInvoiceRequest) -> Result<Option<Key>, Error> {
     let invoice = v1::CreateInvoiceRequest { label: String::new(), idempotency_key: String::new(), ..request.clone() };
     Key::parse(&request.idempotency_key, &[b"invoice", &invoice.encode_to_vec()])
+}
+
+/// Without its preimage, the node can only hold a payment.
+fn is_hold(request: &v1::CreateInvoiceRequest) -> bool {
+    request.hold || !request.payment_hash.is_empty()
 }
 
 fn given_hints(hints: &[v1::RouteHint]) -> Result<Vec<RouteHint>, Error> {

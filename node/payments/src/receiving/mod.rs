@@ -17,7 +17,7 @@ use bitcoin::Network;
 use holdfast_commit::kv::BufferedKv;
 use holdfast_gossip::Router;
 use holdfast_lightning::ldk::ChannelManager;
-use holdfast_model::Direction;
+use holdfast_model::{Direction, PaymentRow};
 use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::{
     calls::{Calls, backlog::InvoiceBacklog, idempotency::Turns, outcomes::Outcomes},
@@ -64,7 +64,11 @@ pub struct Receiving {
 impl Receiving {
     /// The row of one of our invoices, and of its payment if there is one.
     pub(super) async fn inbound(&self, payment_hash: [u8; 32]) -> Result<v1::Payment, Error> {
+        self.inbound_row(payment_hash).await.map(payment_message)
+    }
+
+    async fn inbound_row(&self, payment_hash: [u8; 32]) -> Result<PaymentRow, Error> {
         let row = self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?;
-        row.map(payment_message).ok_or_else(|| Error::Internal("a committed invoice has no row".into()))
+        row.ok_or_else(|| Error::Internal("a committed invoice has no row".into()))
     }
 }

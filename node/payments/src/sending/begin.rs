@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_commit::queue::CommitLock;
+use holdfast_commit::{queue::CommitLock, written_rows::WrittenRow};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
 use holdfast_proto::{
     client_key::Rail,
@@ -106,6 +106,11 @@ impl Request {
         Self { key, invoice: outgoing.row.invoice.clone(), wait: outgoing.wait }
     }
 
+    fn answer(&self, row: PaymentRow) -> Result<v1::Payment, Error> {
+        self.must_match(&row)?;
+        Ok(payment_message(row))
+    }
+
     /// Anybody can write an invoice with the hash of another one. Neither the payment's id nor the fingerprint of a key,
     /// which must stay as older releases stored it, tells the two apart.
     fn must_match(&self, row: &PaymentRow) -> Result<(), Error> {
@@ -168,16 +173,28 @@ impl Sending {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
         let turn = self.beginning.take(&hex::encode(id)).await;
-        let begun = self.calls.spend_once(permit, outgoing.key.clone(), move |asked| async move {
-            match asked {
-                Asked::Before(id) => Ok((id, None)),
-                Asked::Now(_) => Ok((id, this.begin(&outgoing, start, &place, turn).await?)),
+        let begun = self.calls.spend_once_with_lookup(permit, outgoing.key.clone(), move |lookup| async move {
+            let (asked, stored) = tokio::join!(lookup, this.accepted_or_stored(id));
+            if let Asked::Before(id) = asked? {
+                return Ok((id, None));
             }
+            let paid = this.calls.queue().written_rows.request(id, Direction::Outbound, PaymentStatus::Succeeded);
+            let over = this.begin(&outgoing, start, stored?, &place, turn).await?;
+            Ok((id, over.map(|over| (over, paid))))
         });
         match begun.await? {
-            (payment_id, Some(over)) => self.outcome(payment_id, over, &request).await,
+            (payment_id, Some((over, paid))) => self.outcome(payment_id, over, Some(paid), &request).await,
             (payment_id, None) => self.join(payment_id, &request).await,
         }
+    }
+
+    /// Like [`Self::stored`], but an accepted payment counts as pending, even if its row is not committed yet.
+    async fn accepted_or_stored(&self, id: [u8; 32]) -> Result<Stored, Error> {
+        // In this order: a payment that succeeds loses its record, but has had a pending row before.
+        if self.accepted.get(&id).is_some() {
+            return Ok(Stored { outbound: Some(PaymentStatus::Pending), inbound: None });
+        }
+        self.stored(id).await
     }
 
     /// Returns once the payment or its refusal is durable. No other call can accept the payment during `turn`.
@@ -185,14 +202,12 @@ impl Sending {
         self: &Arc<Self>,
         outgoing: &Outgoing,
         start: Start,
+        stored: Stored,
         place: &Arc<BacklogPermit>,
         turn: OwnedMutexGuard<()>,
     ) -> Result<Option<Watch>, Error> {
         let (id, queue) = (outgoing.row.payment_id, self.calls.queue());
-        // In this order: a payment that succeeds loses its record, but has had a pending row before.
-        let is_accepted = self.accepted.get(&id).is_some();
-        let stored = if is_accepted { Stored::default() } else { self.stored(id).await? };
-        let status = if is_accepted { Some(PaymentStatus::Pending) } else { stored.outbound };
+        let status = stored.outbound;
         if status == Some(PaymentStatus::Failed) {
             self.must_own_failure(outgoing).await?;
         } else if status.is_some() {
@@ -401,17 +416,26 @@ impl Sending {
         self.calls.committed().await?;
         let payment = self.outbound(payment_id, request).await?;
         match payment.status() == v1::PaymentStatus::Pending && !request.wait.is_zero() {
-            true => self.outcome(payment_id, over, request).await,
+            true => self.outcome(payment_id, over, None, request).await,
             false => Ok(payment),
         }
     }
 
-    /// Returns the payment's row when the payment or the wait has ended.
-    async fn outcome(&self, payment_id: [u8; 32], over: Watch, request: &Request) -> Result<v1::Payment, Error> {
+    /// Returns the payment's row when the payment or the wait has ended. `paid` gets that row if this attempt succeeds.
+    async fn outcome(
+        &self,
+        payment_id: [u8; 32],
+        over: Watch,
+        paid: Option<WrittenRow>,
+        request: &Request,
+    ) -> Result<v1::Payment, Error> {
         if let Some(commit) = Outcomes::wait(over, request.wait).await {
             self.calls.queue().durable(commit).await;
         }
-        self.outbound(payment_id, request).await
+        match paid.and_then(WrittenRow::take) {
+            Some(row) => request.answer(row),
+            None => self.outbound(payment_id, request).await,
+        }
     }
 
     /// With a key, the attempt that was ordered under it. Otherwise, the newest.
@@ -420,9 +444,7 @@ impl Sending {
             Some(key) => self.calls.reader().attempt(key).await?,
             None => self.outbound_row(payment_id).await?,
         };
-        let row = row.ok_or_else(|| Error::Internal("a committed payment has no row".into()))?;
-        request.must_match(&row)?;
-        Ok(payment_message(row))
+        request.answer(row.ok_or_else(|| Error::Internal("a committed payment has no row".into()))?)
     }
 
     pub async fn outbound_row(&self, payment_id: [u8; 32]) -> Result<Option<PaymentRow>, Error> {

@@ -15,6 +15,7 @@ mod sweep;
 
 use std::{
     collections::BTreeSet,
+    pin::Pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -47,6 +48,9 @@ use crate::spend::Permit;
 
 /// Signers that share a guard look for each other's changes twice a second.
 const SIGNERS_AGREE_WITHIN: Duration = Duration::from_secs(1);
+
+/// Finds out whether a request's idempotency key was used before. It fails if the key belongs to another request.
+pub type KeyLookup = Pin<Box<dyn Future<Output = Result<Asked, Error>> + Send>>;
 
 /// Everything that executes operators' requests must share one instance.
 pub struct Calls {
@@ -227,15 +231,43 @@ impl Calls {
         T: Send + 'static,
         F: Future<Output = Result<T, Error>> + Send + 'static,
     {
+        self.once_with_lookup(key, move |lookup| async move { work(lookup.await?).await }).await
+    }
+
+    /// Like [`Self::once`], but `work` awaits the lookup itself, so that its own reads can share that round trip. It must
+    /// change nothing until the lookup has answered.
+    pub async fn once_with_lookup<T, F>(
+        &self,
+        key: Option<Key>,
+        work: impl FnOnce(KeyLookup) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
         self.under_key(key, false, work).await
     }
 
     /// Like [`Self::once`], for a request whose caller may refund, or spend again, after a refusal.
     pub async fn spend_once<T, F>(
         &self,
-        _: Permit,
+        permit: Permit,
         key: Option<Key>,
         work: impl FnOnce(Asked) -> F + Send + 'static,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        self.spend_once_with_lookup(permit, key, move |lookup| async move { work(lookup.await?).await }).await
+    }
+
+    /// Like [`Self::once_with_lookup`], for a request that spends.
+    pub async fn spend_once_with_lookup<T, F>(
+        &self,
+        _: Permit,
+        key: Option<Key>,
+        work: impl FnOnce(KeyLookup) -> F + Send + 'static,
     ) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -248,7 +280,7 @@ impl Calls {
         &self,
         key: Option<Key>,
         spends: bool,
-        work: impl FnOnce(Asked) -> F + Send + 'static,
+        work: impl FnOnce(KeyLookup) -> F + Send + 'static,
     ) -> Result<T, Error>
     where
         T: Send + 'static,
@@ -257,8 +289,8 @@ impl Calls {
         self.confirm_pause().await;
         let (kv, reader) = (self.kv.clone(), self.reader.clone());
         let held = key.clone();
-        let whole = async move {
-            let Some(key) = key else { return work(Asked::Now(None)).await };
+        let lookup: KeyLookup = Box::pin(async move {
+            let Some(key) = key else { return Ok(Asked::Now(None)) };
             let used = KeyUse::of(&key.key, Some(&*kv), &*reader).await?;
             let asked = match (&used.stored, used.conflict()) {
                 (Stored::Done(row), _) if key.matches(row.request) => {
@@ -268,9 +300,9 @@ impl Calls {
                 (_, Some(conflict)) => return Err(if spends { conflict } else { key_use::taken() }),
                 (_, None) => Asked::Now(Some(key)),
             };
-            work(asked).await
-        };
-        self.holding_key(held.as_ref(), whole).await
+            Ok::<_, Error>(asked)
+        });
+        self.holding_key(held.as_ref(), async move { work(lookup).await }).await
     }
 
     /// Like [`Self::once`], but `work` must find out itself whether the key was used.
