@@ -9,7 +9,7 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
-use holdfast_model::{PaymentRow, ReadError, Reader};
+use holdfast_model::{Direction, PaymentRow, PaymentStatus, ReadError, Reader};
 use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
 use parking_lot::{Mutex, MutexGuard};
 
@@ -44,6 +44,22 @@ impl Expired {
     pub async fn read(reader: &dyn Reader) -> Result<Self, ReadError> {
         let records = reader.records(NAMESPACE).await?;
         Ok(Self::parse(|key| records.iter().find(|(name, _)| name == key).map(|(_, bytes)| bytes.clone())))
+    }
+
+    /// Reads the decision and the row of one payment to us. That takes one round trip, unless the invoice has expired.
+    pub async fn read_with_row(reader: &dyn Reader, hash: [u8; 32]) -> Result<(Self, Option<PaymentRow>), ReadError> {
+        let (expired, mut row) = tokio::try_join!(Self::read(reader), reader.payment_in(hash, Direction::Inbound))?;
+        if row.as_ref().is_some_and(|row| expired.covers_row(row)) {
+            // The row may be older than the decision, and lack a payment that came in time.
+            row = reader.payment_in(hash, Direction::Inbound).await?;
+        }
+        Ok((expired, row))
+    }
+
+    /// Whether the row is that of an unpaid invoice that has expired.
+    pub(crate) fn covers_row(&self, row: &PaymentRow) -> bool {
+        let is_open = row.direction == Direction::Inbound && row.status == PaymentStatus::Pending;
+        is_open && of_row(row).is_some_and(|at| self.covers(row.sequence, at))
     }
 
     /// `sequence` is that of the invoice's row.

@@ -274,8 +274,7 @@ pub fn payment_message(mut row: PaymentRow) -> v1::Payment {
 
 /// Like [`payment_message`], and tells whether its invoice has expired.
 pub fn current_payment_message(row: PaymentRow, expired: &expiry::Expired) -> v1::Payment {
-    let is_open = row.direction == Direction::Inbound && row.status == PaymentStatus::Pending;
-    let expired = is_open && expiry::of_row(&row).is_some_and(|at| expired.covers(row.sequence, at));
+    let expired = expired.covers_row(&row);
     v1::Payment { expired, ..payment_message(row) }
 }
 

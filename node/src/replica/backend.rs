@@ -220,10 +220,14 @@ impl Backend for Replica {
             node.payments.receiving.row_is_current(&id).await;
             claim = node.payments.receiving.find_lost_deposit(id).await?;
         }
-        let expired = self.expired(direction).await?;
-        let mut row = match direction {
-            Some(direction) => self.reader.payment_in(id, direction).await?,
-            None => self.reader.payment(id).await?,
+        let ((expired, mut row), inbound_parts) = match direction {
+            Some(Direction::Inbound) => {
+                let row = Expired::read_with_row(&*self.reader, id);
+                let (row, parts) = tokio::try_join!(row, self.reader.parts(id, Direction::Inbound))?;
+                (row, Some(parts))
+            }
+            Some(direction) => ((Expired::default(), self.reader.payment_in(id, direction).await?), None),
+            None => ((Expired::read(&*self.reader).await?, self.reader.payment(id).await?), None),
         };
         if row.is_none() && direction == Some(Direction::Outbound) {
             row = self.reader.sent_with_hash(id).await?;
@@ -245,8 +249,12 @@ impl Backend for Replica {
             claim.must_be_decided()?;
         }
         let row = row.ok_or_else(|| Error::NotFound(format!("no payment has the id {}", request.payment_id)))?;
-        let parts =
-            if row.is_uncollected() { vec![] } else { self.reader.parts(row.payment_id, row.direction).await? };
+        let parts = match inbound_parts {
+            _ if row.is_uncollected() => vec![],
+            // One commit has all parts of a payment to us. If a success has none, they may have been read before it.
+            Some(parts) if !parts.is_empty() || row.status != PaymentStatus::Succeeded => parts,
+            _ => self.reader.parts(row.payment_id, row.direction).await?,
+        };
         let mut parts: Vec<_> = parts.into_iter().map(records::part_message).collect();
         if let Some(node) = self.node() {
             node.payments.sending.resolve_last_aliases(&mut parts);
@@ -335,8 +343,7 @@ impl Backend for Replica {
             node.payments.receiving.row_is_current(&payment_hash).await;
             claim = node.payments.receiving.find_lost_deposit(payment_hash).await?;
         }
-        let expired = Expired::read(&*self.reader).await?;
-        let row = self.reader.payment_in(payment_hash, Direction::Inbound).await?;
+        let (expired, row) = Expired::read_with_row(&*self.reader, payment_hash).await?;
         self.must_be_current(row.as_ref()).await?;
         match &row {
             None => self.restore_view().await?.may_spend().and(claim.must_be_decided())?,

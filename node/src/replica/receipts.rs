@@ -86,14 +86,18 @@ impl Receipts {
         let mut announced = BTreeSet::new();
         node.payments.receiving.receipts_are_due(hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
-            let (keys, missing) = (node.keys().clone(), missing.to_vec());
-            let answer = spawn_blocking(move || keys.receipts(&missing)).await;
-            let answer = answer.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
-            let received = answer.receipts.into_iter().map(parse_receipt).collect::<Result<Vec<_>, _>>()?;
-            let unpaid = match asker {
-                Asker::Client => self.unpaid_invoices(&received).await?,
-                Asker::Collector => BTreeSet::new(),
+            let (keys, asked) = (node.keys().clone(), missing.to_vec());
+            let answer = spawn_blocking(move || keys.receipts(&asked));
+            // A success is final, so it can be read while the signer works.
+            let succeeded = match asker {
+                Asker::Client => self.succeeded(missing).await?,
+                Asker::Collector => missing.to_vec(),
             };
+            let answer = answer.await.map_err(|error| Error::Internal(format!("asking the signer: {error}")))??;
+            let received = answer.receipts.into_iter().map(parse_receipt).collect::<Result<Vec<_>, _>>()?;
+            let mut doubtful: Vec<_> = received.iter().map(|receipt| receipt.payment_hash).collect();
+            doubtful.retain(|hash| !succeeded.contains(hash));
+            let unpaid = self.unpaid_invoices(&doubtful).await?;
             let new = Vec::from_iter(received.into_iter().filter(|receipt| !unpaid.contains(&receipt.payment_hash)));
             if !new.is_empty() {
                 // The caller shows these payments as paid now, so they need their settle sequence.
@@ -114,14 +118,18 @@ impl Receipts {
         Ok(Fetched { rows, awaited, announced })
     }
 
+    async fn succeeded(&self, hashes: &[[u8; 32]]) -> Result<Vec<[u8; 32]>, Error> {
+        let rows = self.store.payments_in(hashes, Direction::Inbound).await?;
+        Ok(rows.iter().filter(|row| row.status == PaymentStatus::Succeeded).map(|row| row.payment_id).collect())
+    }
+
     /// The signers give an internal payment its receipt before the node books it. If the booking then fails, the payer
     /// is not charged, so the payee must not see the receipt.
-    async fn unpaid_invoices(&self, receipts: &[Receipt]) -> Result<BTreeSet<[u8; 32]>, Error> {
-        let hashes: Vec<_> = receipts.iter().map(|receipt| receipt.payment_hash).collect();
+    async fn unpaid_invoices(&self, hashes: &[[u8; 32]]) -> Result<BTreeSet<[u8; 32]>, Error> {
         if hashes.is_empty() {
             return Ok(BTreeSet::new());
         }
-        let mut rows = self.store.payments_in(&hashes, Direction::Inbound).await?;
+        let mut rows = self.store.payments_in(hashes, Direction::Inbound).await?;
         rows.retain(|row| {
             row.kind == PaymentKind::Bolt11 && matches!(row.status, PaymentStatus::Pending | PaymentStatus::Failed)
         });
