@@ -12,6 +12,7 @@ DECLARE
     detailed bytea[];
     failed bytea[];
     ended record;
+    written bigint;
 BEGIN
     FOREACH change IN ARRAY changes LOOP
         IF change.direction = 'outbound' AND (change.status <> 'succeeded' OR change.invoice IS NOT NULL) THEN
@@ -51,11 +52,12 @@ BEGIN
     -- of 0.9 takes LDK's repeated report of the claim for a success.
     INSERT INTO holdfast.payments AS p
         (payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage, failure, invoice, offer,
-         label, metadata, payer_note, cancel_height, sealed_preimage)
+         label, metadata, payer_note, cancel_height, sealed_preimage, custom_records, heights)
     SELECT payment_id, payment_hash, direction, kind, status, amount_msat, fee_msat, preimage,
         CASE status WHEN 'failed' THEN failure END, invoice, offer, label, metadata, payer_note, cancel_height,
-        -- Most new invoices have one, and are spared the update below.
-        CASE WHEN status <> 'succeeded' THEN sealed_preimage END
+        CASE WHEN status <> 'succeeded' THEN sealed_preimage END,
+        CASE WHEN status <> 'succeeded' THEN custom_records END,
+        CASE WHEN status <> 'succeeded' THEN heights END
     FROM unnest(changes)
     ON CONFLICT (payment_id, direction) DO UPDATE SET
         status = EXCLUDED.status,
@@ -69,6 +71,9 @@ BEGIN
         metadata = COALESCE(EXCLUDED.metadata, p.metadata),
         payer_note = COALESCE(EXCLUDED.payer_note, p.payer_note),
         cancel_height = COALESCE(EXCLUDED.cancel_height, p.cancel_height),
+        sealed_preimage = COALESCE(EXCLUDED.sealed_preimage, p.sealed_preimage),
+        custom_records = COALESCE(EXCLUDED.custom_records, p.custom_records),
+        heights = COALESCE(EXCLUDED.heights, p.heights),
         failure = CASE EXCLUDED.status WHEN 'failed' THEN COALESCE(EXCLUDED.failure, p.failure) END,
         updated_at = now()
     WHERE p.status <> 'succeeded' AND (p.direction = 'outbound' OR p.kind = EXCLUDED.kind)
@@ -81,8 +86,10 @@ BEGIN
             COALESCE(EXCLUDED.invoice, p.invoice), COALESCE(EXCLUDED.offer, p.offer),
             COALESCE(EXCLUDED.label, p.label), COALESCE(EXCLUDED.metadata, p.metadata),
             COALESCE(EXCLUDED.payer_note, p.payer_note), COALESCE(EXCLUDED.cancel_height, p.cancel_height)));
+    GET DIAGNOSTICS written = ROW_COUNT;
 
-    IF detailed IS NOT NULL THEN
+    -- A row that this has skipped still gets the details, and keeps its time.
+    IF detailed IS NOT NULL AND written < cardinality(changes) THEN
         UPDATE holdfast.payments p SET
             sealed_preimage = COALESCE(c.sealed_preimage, p.sealed_preimage),
             custom_records = COALESCE(c.custom_records, p.custom_records),
