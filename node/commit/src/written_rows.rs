@@ -1,4 +1,4 @@
-//! Hands a call the payment's row that it has waited for. Postgres numbers and dates each row, so the answer needs a read.
+//! Gives a call the payment row that it has waited for. Postgres numbers and dates each row, so the answer needs a read.
 //! That read travels with the commit, which saves the call a round trip.
 
 use std::collections::HashMap;
@@ -20,7 +20,7 @@ struct Request {
 }
 
 impl WrittenRows {
-    /// Asks for a row as the first commit leaves it that gives it this status. Call it before you push that change.
+    /// Asks for a row as soon as a commit gives it this status. Call it before you push that change.
     ///
     /// If the payment fails first, the request ends without a row: a later success would belong to another attempt.
     pub fn request(&self, payment_id: [u8; 32], direction: Direction, status: PaymentStatus) -> WrittenRow {

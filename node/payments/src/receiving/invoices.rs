@@ -48,7 +48,7 @@ const MAX_HINT_HOPS: usize = 20;
 struct ChosenHash<'a> {
     hash: PaymentHash,
     preimage: Option<PaymentPreimage>,
-    /// Whether the database had a payment to us with this hash, when the watch had begun.
+    /// Whether the database has a payment to us with this hash. It is read after the watch begins.
     has_row: bool,
     /// Declared before the turn, and so dropped first: only one caller may watch a hash at a time.
     watched: Watched<'a>,
