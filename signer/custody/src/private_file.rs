@@ -50,7 +50,9 @@ pub fn read_line(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
 
 /// Like [`read_line`], for a file that another program keeps up to date.
 pub(crate) fn read_current_line(path: &Path, what: &str) -> Result<SecretText, CustodyError> {
-    current_line(&read(path, what)?, path, what)
+    let saved = read(path, what)?;
+    // After a power cut, a file that was just written can hold only zeros.
+    current_line(if saved.iter().all(|byte| *byte == 0) { &[] } else { &saved }, path, what)
 }
 
 /// A program that rewrites the file empties it first, so the next start may succeed.

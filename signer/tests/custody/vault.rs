@@ -187,8 +187,10 @@ impl Node {
         self.vault.root("POST", "auth/token/revoke", json!({"token": token.trim()})).unwrap();
         let output = self.site.fails(&RUN, UNAVAILABLE, "has expired or is revoked");
         assert!(!stderr(&output).contains(token.trim()));
-        fs::write(self.vault.folder().join("token"), "").unwrap();
-        self.site.fails(&RUN, UNAVAILABLE, "is empty");
+        for lost in ["", "\0\0\0\0"] {
+            fs::write(self.vault.folder().join("token"), lost).unwrap();
+            self.site.fails(&RUN, UNAVAILABLE, "is empty");
+        }
         fs::write(self.vault.folder().join("token"), &token).unwrap();
 
         let certificate = settings(&self.vault, Login::Certificate);
