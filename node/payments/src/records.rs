@@ -298,6 +298,18 @@ pub fn part_message(row: PartRow) -> v1::PaymentPart {
     }
 }
 
+/// A part whose preimage has come, but whose HTLC is still in its channel.
+pub(crate) fn arrived_part(path: &Path, end_time: Option<prost_types::Timestamp>) -> v1::PaymentPart {
+    v1::PaymentPart {
+        succeeded: true,
+        hops: hops(path).into_iter().map(hop_message).collect(),
+        amount_msat: signed(path.final_value_msat()),
+        fee_msat: signed(path.fee_msat()),
+        end_time,
+        ..Default::default()
+    }
+}
+
 pub(crate) fn hop_message(hop: PartHop) -> v1::PaymentHop {
     v1::PaymentHop { node_id: hex::encode(hop.node_id), short_channel_id: hop.channel, fee_msat: signed(hop.fee_msat) }
 }

@@ -103,7 +103,8 @@ async fn a_payment_leaves_through_its_first_channel(scene: &Scene, rest: &Rest) 
     let chan_id = &rest
         .get(&format!("/v1/channels?peer={}", BASE64_URL_SAFE.encode(alice.node_id().serialize())))
         .await?["channels"][0]["chan_id"];
-    let to_a_peer = json!({ "payment_request": alice.invoice(1_000_000, "without a fee").await? });
+    let free = alice.invoice(1_000_000, "without a fee").await?;
+    let to_a_peer = json!({ "payment_request": free, "no_inflight_updates": true });
     let answer = rest.ok("POST /v2/router/send", to_a_peer).await?;
     assert_eq!(&answer["result"]["htlcs"][0]["route"]["hops"][0]["chan_id"], chan_id, "{answer}");
     for (field, value) in [("outgoing_chan_id", chan_id.clone()), ("outgoing_chan_ids", json!([chan_id]))] {

@@ -55,7 +55,6 @@ enum Request {
 
 pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: Answers) -> Result<(), Status> {
     let tells_progress = !request.no_inflight_updates;
-    let is_rebalance = request.allow_self_payment && !request.last_hop_pubkey.is_empty();
     let parsed = invoices::parse(&request.payment_request);
     let hash = match &parsed {
         Ok((_, invoice)) => Some(invoice.payment_hash().to_string()),
@@ -87,8 +86,10 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     }
     match outcome {
         Ok(mut ended) => {
-            // Programs that rebalance book by the route.
-            add_routes(&call, &mut ended, !tells_progress && !is_rebalance).await;
+            // An internal payment never gets a route.
+            if !order.is_internal(&call).await {
+                add_routes(&call, &mut ended).await;
+            }
             answers.send(&payment(&ended, Some(&order.payee))).await;
         }
         Err(status) if status.code() == Code::AlreadyExists => {
@@ -261,6 +262,16 @@ impl Order {
         duplicate(call, &self.hash, find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await).await
     }
 
+    /// Whether it pays an invoice of ours without a channel. Naming a channel or a peer makes that a rebalance.
+    async fn is_internal(&self, call: &Call) -> bool {
+        let Request::Invoice(request) = &self.request else { return false };
+        let is_directed =
+            |route: &v1::RouteLimits| !route.first_channel_ids.is_empty() || !route.last_node_id.is_empty();
+        request.allow_internal
+            && !request.route.as_ref().is_some_and(is_directed)
+            && call.polled_info().await.is_ok_and(|info| info.node_id == self.payee)
+    }
+
     /// Begins the payment, or asks for its outcome: the key is always the same.
     async fn place(&self, call: &Call, msat: u64, wait: Duration) -> Result<v1::Payment, Status> {
         let wait = Some(duration(wait));
@@ -268,7 +279,7 @@ impl Order {
             Request::Invoice(request) => Spend::PayInvoice(v1::PayInvoiceRequest { wait, ..request.clone() }),
             Request::Keysend(request) => Spend::SendKeysend(v1::SendKeysendRequest { wait, ..request.clone() }),
         };
-        call.submit_payment(spend, msat).await
+        call.submit_for_routes(spend, msat).await
     }
 }
 

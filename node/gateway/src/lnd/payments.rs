@@ -46,19 +46,22 @@ pub async fn outcome(call: &Call, payment_id: String) -> Result<Option<v1::Payme
 
 /// Adds the routes to a payment that has just ended. The node records a route only when its HTLC has gone, a round trip
 /// after the preimage, so this waits for it. The outcome must not depend on that: after an error or a timeout, it gives up.
-pub async fn add_routes(call: &Call, ended: &mut v1::Payment, wants_only_outcome: bool) {
+pub async fn add_routes(call: &Call, ended: &mut v1::Payment) {
     const FIRST_PAUSE: Duration = Duration::from_millis(5);
     const LONGEST_PAUSE: Duration = Duration::from_millis(50);
-    // Without a fee, the payee is nearly always a peer, and the wait would slow the fastest payments most.
-    if ended.fee_msat == Some(0) && wants_only_outcome {
+    let has_routes = |payment: &v1::Payment| {
+        let arrived_msat: i64 = payment.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
+        payment.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= payment.amount_msat
+    };
+    // A read would add only failed attempts, which a payment without a fee seldom has: its payee is nearly always a peer.
+    if ended.fee_msat == Some(0) && has_routes(ended) {
         return;
     }
     let read = async {
         let mut pause = FIRST_PAUSE;
         while let Ok(Some(whole)) = find(call, ended.payment_id.clone(), Outbound).await {
             ended.parts = whole.parts;
-            let arrived_msat: i64 = ended.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
-            if ended.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= ended.amount_msat {
+            if has_routes(ended) {
                 return;
             }
             sleep(pause).await;
@@ -99,7 +102,7 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
     loop {
         let mut own = outcome(&call, hash.clone()).await?;
         if was_pending && let Some(paid) = own.as_mut().filter(|own| own.status() == PaymentStatus::Succeeded) {
-            add_routes(&call, paid, request.no_inflight_updates).await;
+            add_routes(&call, paid).await;
         }
         let earlier = of_earlier_node(&call, &hash, own.as_ref()).await?;
         // An import has no event. Nor has the end of the doubt whether lost commits have retried a failure.

@@ -105,7 +105,13 @@ impl Call {
         answer
     }
 
+    /// Answers without parts, like a repeat of the call.
     pub async fn submit_payment(&self, call: Spend, msat: u64) -> Result<v1::Payment, Status> {
+        Ok(v1::Payment { parts: Vec::new(), ..self.submit_for_routes(call, msat).await? })
+    }
+
+    /// A payment that succeeds during this call usually comes with the parts that have arrived.
+    pub async fn submit_for_routes(&self, call: Spend, msat: u64) -> Result<v1::Payment, Status> {
         self.submit(call, msat).await?.payment.ok_or_else(no_outcome)
     }
 

@@ -5,7 +5,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::{Duration, Instant},
 };
 
@@ -182,7 +182,11 @@ pub struct Entry {
     commit: u64,
     /// Held until the first round.
     permit: Option<Arc<BacklogPermit>>,
+    pub(super) arrived: Arrived,
 }
+
+/// Gets the paths of a payment with its preimage. Their rows follow only when the HTLCs have gone, a round trip later.
+pub(super) type Arrived = Arc<OnceLock<Vec<Path>>>;
 
 impl Entry {
     pub fn new(record: Record) -> Self {
@@ -195,6 +199,7 @@ impl Entry {
             lacks_route: false,
             commit: 0,
             permit: None,
+            arrived: Arrived::default(),
         }
     }
 
@@ -561,6 +566,9 @@ impl Accepted {
     /// Writes the final row of a payment. One that an earlier release has begun has no record.
     pub fn end(&self, locked: &CommitLock<'_>, mut row: PaymentChange) {
         let (id, mut hash) = (row.payment_id, row.payment_hash);
+        if let Some(entry) = self.entries().get(&id).filter(|_| row.status == PaymentStatus::Succeeded) {
+            entry.arrived.get_or_init(|| entry.record.parts.iter().map(|part| part.path.clone()).collect());
+        }
         self.end_shares(locked, id, row.status);
         let obstacle = self.router.pathfinder().finish(PaymentId(id)).filter(|_| row.status == PaymentStatus::Failed);
         row.obstacle = row.obstacle.take().or_else(|| serde_json::to_string(&obstacle?).ok());

@@ -1,6 +1,9 @@
 //! Accepts a payment once, takes its first step, and waits for its outcome.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use holdfast_commit::{queue::CommitLock, written_rows::WrittenRow};
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, storable};
@@ -34,7 +37,7 @@ use super::{
     budget::Budget,
     job::Job,
 };
-use crate::records::payment_message;
+use crate::records::{arrived_part, payment_message};
 
 /// A payment that a caller asks for.
 pub struct Outgoing {
@@ -180,12 +183,20 @@ impl Sending {
             }
             let paid = this.calls.queue().written_rows.request(id, Direction::Outbound, PaymentStatus::Succeeded);
             let over = this.begin(&outgoing, start, stored?, &place, turn).await?;
-            Ok((id, over.map(|over| (over, paid))))
+            // Only a gateway needs the routes, for LND's answer.
+            let arrived = outgoing.submission.as_ref().and_then(|_| Some(this.accepted.get(&id)?.arrived));
+            Ok((id, over.map(|over| (over, paid, arrived))))
         });
-        match begun.await? {
-            (payment_id, Some((over, paid))) => self.outcome(payment_id, over, Some(paid), &request).await,
-            (payment_id, None) => self.join(payment_id, &request).await,
+        let (payment_id, begun) = begun.await?;
+        let Some((over, paid, arrived)) = begun else { return self.join(payment_id, &request).await };
+        let mut payment = self.outcome(payment_id, over, Some(paid), &request).await?;
+        if payment.status() == v1::PaymentStatus::Succeeded
+            && let Some(paths) = arrived.as_deref().and_then(OnceLock::get)
+        {
+            payment.parts = paths.iter().map(|path| arrived_part(path, payment.update_time)).collect();
+            self.resolve_last_aliases(&mut payment.parts);
         }
+        Ok(payment)
     }
 
     /// Like [`Self::stored`], but an accepted payment counts as pending, even if its row is not committed yet.
