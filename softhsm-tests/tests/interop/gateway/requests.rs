@@ -149,7 +149,7 @@ impl Asker<'_> {
         let request = json!({ "addr": { "pubkey": alice.node_id().to_string(), "host": alice.address() } });
         self.ask("connect", "POST /v1/peers", request).await?;
         let request = json!({
-            "node_pubkey_string": alice.node_id().to_string(), "local_funding_amount": "500000", "sat_per_byte": "5", "private": true
+            "node_pubkey_string": alice.node_id().to_string(), "local_funding_amount": "500000", "sat_per_vbyte": "5", "private": true
         });
         let point = self.ask("open", "POST /v1/channels", request).await?;
         let mut txid =
