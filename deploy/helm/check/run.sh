@@ -13,6 +13,10 @@ umask 022
 here=$(realpath "$(dirname "$0")") programs=$(realpath "$1") definitions=()
 for file in "${@:2}"; do definitions+=("$(realpath "$file")"); done
 
+"$here/../../local/scripts/has.sh" python3.15 || { echo "this check needs Python 3.15 or newer: put it first on PATH" >&2; exit 69; }
+# The scenario gets a PATH of its own.
+python=$(python3 -c 'import sys; print(sys.executable)')
+
 # Installs Postgres and etcd without starting them.
 "$here/../../local/scripts/system.sh" test-rest
 missing=()
@@ -60,4 +64,4 @@ wait $!
 cd "$work"
 env --ignore-environment "PATH=$work/programs:$tools:/usr/sbin:/usr/bin" "HOME=$work" \
   unshare --net --mount --pid --fork --kill-child --mount-proc \
-  sh -c 'mount -t tmpfs tmpfs /run && exec python3 -B "$@"' sh "$here/scenario.py" "$bitcoind" "${definitions[@]}"
+  sh -c 'mount -t tmpfs tmpfs /run && exec "$@"' sh "$python" -B "$here/scenario.py" "$bitcoind" "${definitions[@]}"
