@@ -44,7 +44,7 @@ create_image() {
   # PAM cannot set a login's audit id in a container.
   echo 'UsePAM no' >"$machine/etc/ssh/sshd_config.d/test.conf"
   echo 'StrictHostKeyChecking accept-new' >"$machine/etc/ssh/ssh_config.d/test.conf"
-  install -m 755 "$("$repository/deploy/local/scripts/bitcoind.sh")" "$machine/usr/local/bin/bitcoind"
+  install_bitcoind
   rm "$machine"/etc/systemd/system/timers.target.wants/*
   for i in "${!HOSTS[@]}"; do echo "$NETWORK.$((i + 1)) ${HOSTS[i]}"; done >>"$machine/etc/hosts"
   echo "$NETWORK.1 alertmanager.example" >>"$machine/etc/hosts"

@@ -23,11 +23,10 @@ LD_LIBRARY_PATH=${3:+$(debian_libraries)} "${pack_old[@]}" "$work/test/old" >/de
 wait $!
 cp "$here"/common.sh "$here"/test/*.sh "$work/test/"
 cp -r "$repository/docs/how-to" "$work/test/"
-bitcoind=$("$repository/deploy/local/scripts/bitcoind.sh")
 
 create_machine
 mv "$work/test" "$machine/opt/test"
-install -m 755 "$bitcoind" "$machine/usr/local/bin/bitcoind"
+install_bitcoind
 # shellcheck disable=SC2119
 boot_machine
 if [ $# -eq 1 ]; then inside /opt/test/scenario.sh; else inside /opt/test/year.sh; fi

@@ -26,6 +26,18 @@ create_machine() {
   echo '127.0.0.1 localhost holdfast-test' >"$machine/etc/hosts"
 }
 
+# A newer compiler than Debian's may have built it. Only bitcoind gets that one's libraries, so that no package can rely on them.
+install_bitcoind() {
+  local program folder=/usr/local/lib/bitcoind
+  program=$("$repository/deploy/local/scripts/bitcoind.sh")
+  install -D -m 755 "$program" "$machine$folder/bitcoind"
+  ldd "$program" | awk '/libstdc\+\+|libgcc_s/ { print $3 }' | xargs --no-run-if-empty install -m 644 -t "$machine$folder"
+  install -m 755 /dev/stdin "$machine/usr/local/bin/bitcoind" <<END
+#!/bin/sh
+LD_LIBRARY_PATH=$folder exec $folder/bitcoind "\$@"
+END
+}
+
 boot_machine() { # boot_machine [<options of systemd-nspawn>]...
   local name=holdfast-test-$$-${machine##*/}
   local options=(--quiet --boot --directory "$machine" --machine "$name" --register=no --private-network "$@"
