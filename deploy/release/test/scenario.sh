@@ -74,7 +74,7 @@ defaults_are_safe() {
   refused 401 curl --silent --show-error --fail --cacert /etc/holdfast/gateway/tls.cert $GATEWAY/v1/getinfo
   token=$(holdfast-gateway token new thief --role admin --for curl)
   refused 'needs the role' curl --silent --fail-with-body --config <(echo "$token") $GATEWAY/holdfast/v1/payments/invoice \
-    --data "{\"invoice\": \"$(shop invoice create 1000sat loot)\"}"
+    --header 'Idempotency-Key: loot' --data "{\"invoice\": \"$(shop invoice create 1000sat loot)\"}"
   refused refused holdfast --config /etc/holdfast/monitor.toml signer pause
   cp -r /home/operator/.config/holdfast /root/other
   holdfast-signer pins --config /srv/shop/signer.toml >/root/other/cli/pins
