@@ -352,5 +352,7 @@ fn p10_beside_a_stuck_call_a_failing_library_needs_a_new_process_once_the_token_
         hsm.tell("fail", "b3");
         hsm.untell("removed");
         wait_for("the wish for a new process", || custody.self_test().is_err() && custody.needs_new_process());
+        wait_for("the seed", || custody.unseal().is_ok());
+        assert!(custody.needs_new_process(), "a token that only decrypts counts as mended");
     });
 }

@@ -167,7 +167,7 @@ fn the_error_for_a_damaged_softhsm_token_names_the_remedy() {
     site.is_node("signer", &id);
 }
 
-/// It waits for the next self-test and then for 240 timeouts, which takes a minute.
+/// It waits for the next self-test and then for 240 timeouts, which takes five minutes.
 #[test]
 fn a_signer_whose_library_stays_stuck_exits_to_be_started_again() {
     let site = wrapped();

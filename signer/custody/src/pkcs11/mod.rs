@@ -189,7 +189,9 @@ impl Custody for Pkcs11Backend {
     }
 
     fn self_test(&self) -> Result<(), CustodyError> {
-        prove(&*self.identity)
+        let result = prove(&*self.identity);
+        self.workers.note_self_test(result.is_ok());
+        result
     }
 
     fn needs_new_process(&self) -> bool {

@@ -69,7 +69,7 @@ pub struct Workers {
     threads: Mutex<Vec<Thread>>,
     /// The most threads that may exist, including those that are stuck. Each holds a session.
     limit: usize,
-    /// When the first call failed after the last one that succeeded.
+    /// When the first self-test failed after the last one that passed.
     failing_since: Mutex<Option<Instant>>,
 }
 
@@ -122,7 +122,13 @@ impl Workers {
         self
     }
 
-    /// Whether calls keep failing, and a stuck one leaves this process no way to mend that.
+    /// Only a self-test shows that the token works. One that hangs in each signature may still decrypt the seed.
+    pub fn note_self_test(&self, has_passed: bool) {
+        let mut failing_since = lock(&self.failing_since);
+        *failing_since = (!has_passed).then(|| failing_since.unwrap_or_else(Instant::now));
+    }
+
+    /// Whether self-tests keep failing, and a stuck call leaves this process no way to mend that.
     pub fn need_new_process(&self) -> bool {
         let Some(failing_since) = *lock(&self.failing_since) else { return false };
         let is_stuck_for = |time| lock(&self.threads).iter().any(|thread| thread.is_busy_for(time));
@@ -245,16 +251,13 @@ impl Workers {
             CustodyError::Unavailable(what) => CustodyError::Unavailable(format!("{}: {what}", self.access.uri)),
             wrong => wrong,
         };
-        let result = match answer.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
+        match answer.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
             Ok(result) => result.map_err(|failure| named(failure.error)),
             Err(_) => {
                 let why = format!("no answer within {} ms", self.timeout.as_millis());
                 Err(named(CustodyError::Unavailable(why)))
             }
-        };
-        let mut failing_since = lock(&self.failing_since);
-        *failing_since = result.is_err().then(|| failing_since.unwrap_or_else(Instant::now));
-        result
+        }
     }
 }
 
