@@ -116,15 +116,18 @@ impl Credentials {
     ) -> Result<Identity, String> {
         let current = self.current();
         let (leaf, intermediates) = certificates.split_first().ok_or("there is no certificate")?;
-        let verified = current.clients.verify_client_cert(leaf, intermediates, UnixTime::now());
-        verified.map_err(|error| match error {
-            Error::InvalidCertificate(problem) => explain_certificate(&problem),
-            other => other.to_string(),
+        let now = UnixTime::now();
+        let identity = current.checked.identity(certificates, now, || {
+            current.clients.verify_client_cert(leaf, intermediates, now).map_err(|error| match error {
+                Error::InvalidCertificate(problem) => explain_certificate(&problem),
+                other => other.to_string(),
+            })?;
+            verify::identity_of(leaf).map_err(|problem| problem.to_string())
         })?;
         let key = EndEntityCert::try_from(leaf).map_err(|error| error.to_string())?;
         let algorithms = current.provider.signature_verification_algorithms.all;
         match algorithms.iter().any(|algorithm| key.verify_signature(*algorithm, message, signature).is_ok()) {
-            true => verify::identity_of(leaf).map_err(|problem| problem.to_string()),
+            true => Ok(identity),
             false => Err("the signature does not match".into()),
         }
     }

@@ -12,7 +12,7 @@ use rustls::{
 };
 use zeroize::Zeroizing;
 
-use super::{error::TlsError, revoked::Revoked, verify};
+use super::{checked::CheckedChains, error::TlsError, revoked::Revoked, verify};
 use crate::identity::{Identity, Role};
 
 /// The ALPN protocol name of HTTP/2.
@@ -29,6 +29,8 @@ pub(super) struct Loaded {
     pub(super) own: Arc<SingleCertAndKey>,
     pub(super) key_hash: Zeroizing<[u8; 32]>,
     pub(super) clients: Arc<verify::ClientsOfDomain>,
+    /// The chains that `clients` has just accepted for a signed message.
+    pub(super) checked: CheckedChains,
     pub(super) roots: Arc<RootCertStore>,
     pub(super) revoked: Arc<Revoked>,
     pub(super) provider: Arc<CryptoProvider>,
@@ -119,9 +121,21 @@ impl Loaded {
         server.send_tls13_tickets = 0;
 
         let expires = expires.unwrap_or(SystemTime::UNIX_EPOCH);
+        let checked = CheckedChains::default();
         Ok((
             identity,
-            Self { expires, own, key_hash, clients, roots, revoked, provider, client, server: Arc::new(server) },
+            Self {
+                expires,
+                own,
+                key_hash,
+                clients,
+                checked,
+                roots,
+                revoked,
+                provider,
+                client,
+                server: Arc::new(server),
+            },
         ))
     }
 }

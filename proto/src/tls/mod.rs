@@ -7,8 +7,9 @@
 //! - [`credentials`]: our own certificate; [`files`]: notices when it is renewed; [`loaded`]: ready for rustls;
 //! - [`connect()`]: the client's side; [`serve`]: the server's; [`verify`]: the other side's certificate;
 //! - [`revoked`]: the certificates that are no longer valid; [`coalesce`]: one packet for a request;
-//! - [`uncertified`]: a server for whose key something else vouches.
+//! - [`uncertified`]: a server for whose key something else vouches; [`checked`]: the chains of recent orders.
 
+mod checked;
 mod coalesce;
 mod connect;
 mod credentials;
