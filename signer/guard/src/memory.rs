@@ -4,7 +4,7 @@
 //! are not durable are undone, and their callers decide again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::{BTreeMap, BTreeSet, VecDeque},
     mem,
     sync::Arc,
     thread::{self, ThreadId},
@@ -35,6 +35,9 @@ const READERS_WAIT: Duration = Duration::from_millis(500);
 
 /// A decision without priority is abandoned after this time. Its caller has given up long before.
 const LONGEST_DECISION: Duration = Duration::from_secs(30);
+
+/// A leader shows a mark about a second after it has got it. Meanwhile, it may have asked for a few more.
+const ISSUED_MARKS: usize = 16;
 
 pub(super) struct Memory {
     state: Mutex<State>,
@@ -73,6 +76,8 @@ struct State {
     window: (Instant, usize),
     /// The newest durable commit.
     head: Mark,
+    /// The latest commits that this signer has made marks of, unless the records were damaged since. `head` follows them.
+    issued: VecDeque<Mark>,
     /// A commit that a mark proves. The writer looks for it in the store.
     shown: Option<Mark>,
     /// The store did not answer the last attempt, or has not answered for a long time.
@@ -178,6 +183,7 @@ impl Memory {
             refusals: Refusals::default(),
             window: (Instant::now(), 0),
             head,
+            issued: VecDeque::new(),
             shown: None,
             away: false,
             damage: None,
@@ -287,9 +293,23 @@ impl Memory {
         self.wait_for(patience, |state| state.next.test = true)
     }
 
-    /// Looks in the store for a commit that a mark proves.
+    /// Returns the newest durable commit, for a mark.
+    pub(super) fn issue(&self) -> Mark {
+        let mut state = self.lock();
+        let head = state.head;
+        if state.damage.is_none() && state.issued.back() != Some(&head) {
+            if state.issued.len() == ISSUED_MARKS {
+                state.issued.pop_front();
+            }
+            state.issued.push_back(head);
+        }
+        head
+    }
+
+    /// Looks in the store for a commit that a mark proves, unless it is of this signer's own history. A store that has lost
+    /// such a commit has lost the newest one too, and each read and each commit checks for that.
     pub(super) fn show(&self, mark: Mark, patience: Duration) -> Result<(), Error> {
-        if mark == self.head() {
+        if mark == self.head() || self.lock().issued.contains(&mark) {
             return Ok(());
         }
         self.wait_for(patience, |state| {
@@ -470,6 +490,7 @@ impl Memory {
             tracing::error!(why, "the guard's records cannot be trusted: signing only to recover our funds");
         }
         state.damage = Some(why);
+        state.issued.clear();
         state.keep_announced();
     }
 
