@@ -20,7 +20,11 @@ pub(super) struct Index {
 impl Index {
     /// Follows a change of a channel's record.
     pub(super) fn replace(&mut self, keys_id: [u8; 32], before: &ChannelState, next: &ChannelState) {
-        self.payments.replace(keys_id, [before, next].map(|of| of.ledger.hashes()));
+        // Most steps change only the states of HTLCs.
+        let [old, new] = [before, next].map(|of| of.ledger.htlcs().map(|(htlc, _)| htlc.hash));
+        if !old.eq(new) {
+            self.payments.replace(keys_id, [before, next].map(|of| of.ledger.hashes()));
+        }
         self.fundings.replace(keys_id, [before, next].map(|of| of.fundings.iter().map(|it| it.outpoint).collect()));
         if next.ledger.htlcs().next().is_some() {
             self.busy.insert(keys_id);
