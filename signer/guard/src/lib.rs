@@ -64,6 +64,7 @@ use holdfast_signer_rules::{
     spending::Books,
 };
 use parking_lot::Mutex;
+use tokio::sync::watch;
 use zeroize::Zeroizing;
 
 #[cfg(feature = "former-guard")]
@@ -367,6 +368,11 @@ impl Guard {
     pub fn mark(&self) -> Result<Vec<u8>, StoreError> {
         let (number, mac) = self.memory.issue();
         self.sealer.seal(Kind::Mark, number, &mac)
+    }
+
+    /// The result changes when this signer learns of a new commit, and when an [impairment](Self::impairment) ends.
+    pub fn commits(&self) -> watch::Receiver<()> {
+        self.memory.commits()
     }
 
     /// Looks for the commit of a mark in the store. If it is missing, the guard is impaired. Ignores a mark of another

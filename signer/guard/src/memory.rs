@@ -15,6 +15,7 @@ use holdfast_ops::progress::{self, BEAT_INTERVAL};
 use holdfast_proto::error::Error;
 use holdfast_signer_rules::{bound::Bound, channel::ChannelState, guard_behind, node::NodeState, term::TermState};
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use tokio::sync::watch;
 
 use super::{
     draft::Draft,
@@ -76,6 +77,8 @@ struct State {
     window: (Instant, usize),
     /// The newest durable commit.
     head: Mark,
+    /// Tells when `head` advances, or `damage` ends.
+    commits: watch::Sender<()>,
     /// The latest commits that this signer has made marks of, unless the records were damaged since. `head` follows them.
     issued: VecDeque<Mark>,
     /// A commit that a mark proves. The writer looks for it in the store.
@@ -183,6 +186,7 @@ impl Memory {
             refusals: Refusals::default(),
             window: (Instant::now(), 0),
             head,
+            commits: watch::Sender::new(()),
             issued: VecDeque::new(),
             shown: None,
             away: false,
@@ -401,6 +405,10 @@ impl Memory {
         self.lock().head
     }
 
+    pub(super) fn commits(&self) -> watch::Receiver<()> {
+        self.lock().commits.subscribe()
+    }
+
     pub(super) fn damage(&self) -> Option<String> {
         self.lock().damage.clone()
     }
@@ -578,12 +586,14 @@ impl State {
     fn advance(&mut self, head: Mark) {
         if head.0 > self.head.0 {
             self.head = head;
+            self.commits.send_replace(());
         }
     }
 
     fn recover(&mut self) {
         if self.damage.take().is_some() {
             tracing::info!("the guard's records are complete again");
+            self.commits.send_replace(());
         }
         self.keep_announced();
     }

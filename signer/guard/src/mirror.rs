@@ -37,6 +37,10 @@ impl Guard {
         self.mirror.get_or_init(|| Mirror { files: Files::new(folder.clone()), folder, complete: Mutex::default() });
     }
 
+    pub fn has_mirror(&self) -> bool {
+        self.mirror.get().is_some()
+    }
+
     /// Copies the batches that any signer has archived since the last call, and deletes those of ended channels.
     pub fn update_mirror(&self) -> Result<(), StoreError> {
         let (Some(mirror), Some(archive)) = (self.mirror.get(), self.store.archive()) else { return Ok(()) };

@@ -226,6 +226,16 @@ fn a_mark_is_checked_although_a_commit_is_waiting() {
 }
 
 #[test]
+fn a_commit_is_announced_and_a_read_is_not() {
+    let guard = guard(&in_memory());
+    let commits = guard.commits();
+    guard.state(&ID).unwrap();
+    assert!(!commits.has_changed().unwrap());
+    guard.step(&ID, &register()).unwrap();
+    assert!(commits.has_changed().unwrap());
+}
+
+#[test]
 fn permitted_steps_are_known_after_a_restart() {
     let store = in_memory();
     {

@@ -29,6 +29,8 @@ pub struct Wallet {
     origin: DerivationPath,
     account: LockedExtended,
     account_public: Xpub,
+    /// The same as text. Replicas ask for the descriptors every second, and Base58 is slow.
+    xpub: String,
     own: OwnScripts,
 }
 
@@ -48,6 +50,7 @@ impl Wallet {
             fingerprint: master.expose().fingerprint(secp()),
             origin: path.to_vec().into(),
             own: OwnScripts::new(&account_public),
+            xpub: account_public.to_string(),
             account_public,
             account: account.lock()?,
         })
@@ -108,7 +111,7 @@ impl Wallet {
     }
 
     fn branch(&self, branch: u32) -> String {
-        format!("wpkh([{}/{}]{}/{branch}/*)", self.fingerprint, self.origin, self.account_public)
+        format!("wpkh([{}/{}]{}/{branch}/*)", self.fingerprint, self.origin, self.xpub)
     }
 
     /// Signs each input whose BIP 32 derivation leads to one of our keys, and returns how many it signed.

@@ -7,13 +7,13 @@ use std::{
     fs, io,
     path::{Path, PathBuf},
     sync::Arc,
-    thread,
     time::Duration,
 };
 
 use holdfast_proto::durable;
 use holdfast_signer::service::SignerCore;
 use parking_lot::Mutex;
+use tokio::{task, time};
 
 use super::failure::{Exit, Failure};
 
@@ -39,25 +39,32 @@ pub struct MarkFile {
 }
 
 impl MarkFile {
-    /// Writes the mark of `core` about once a second while it changes.
-    pub fn keep(data_dir: &Path, core: &Arc<SignerCore>) -> io::Result<Arc<Self>> {
+    /// Writes the mark of `core` about once a second while it changes. Call it on a tokio runtime.
+    pub fn keep(data_dir: &Path, core: &Arc<SignerCore>) -> Arc<Self> {
         let file = Arc::new(Self { path: path(data_dir), written: Mutex::default() });
-        let (keeper, core) = (Arc::clone(&file), Arc::downgrade(core));
-        thread::Builder::new().name("guard-mark".into()).spawn(move || {
-            let mut failed = false;
-            while let Some(core) = core.upgrade() {
-                let result = keeper.write(&core);
-                drop(core);
-                if let Err(error) = &result
-                    && !failed
-                {
-                    tracing::warn!(%error, file = %keeper.path.display(), "cannot write the guard's mark");
-                }
-                failed = result.is_err();
-                thread::sleep(EVERY);
+        tokio::spawn(Arc::clone(&file).follow(Arc::clone(core)));
+        file
+    }
+
+    async fn follow(self: Arc<Self>, core: Arc<SignerCore>) {
+        let mut commits = core.commits();
+        let mut failed = false;
+        loop {
+            commits.mark_unchanged();
+            let (file, core) = (Arc::clone(&self), Arc::clone(&core));
+            let result = task::spawn_blocking(move || file.write(&core)).await;
+            let result = result.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+            if let Err(error) = &result
+                && !failed
+            {
+                tracing::warn!(%error, file = %self.path.display(), "cannot write the guard's mark");
             }
-        })?;
-        Ok(file)
+            failed = result.is_err();
+            time::sleep(EVERY).await;
+            if !failed && commits.changed().await.is_err() {
+                return;
+            }
+        }
     }
 
     /// Writes the newest mark, unless the file has it.

@@ -128,8 +128,7 @@ async fn serve(
     start_watchdog(|_| ()).map_err(|e| Failure::new(Exit::Software, format!("cannot start the watchdog: {e}")))?;
     report_ready();
 
-    let marks = MarkFile::keep(&config.data_dir, &core)
-        .map_err(|e| Failure::new(Exit::Software, format!("no thread for the guard's mark: {e}")))?;
+    let marks = MarkFile::keep(&config.data_dir, &core);
     tokio::spawn(service::keep_archiving(Arc::clone(&core)));
     tokio::spawn(service::follow_precautions(Arc::clone(&core)));
     let watch = config.bitcoind.as_ref().map(|bitcoind| Watch::start(&core, bitcoind)).transpose()?;

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::error::Error;
 use tokio::{task, time};
 use tracing::{info, warn};
@@ -22,9 +22,14 @@ impl SignerCore {
 /// Never ends.
 pub async fn keep_archiving(core: Arc<SignerCore>) {
     let mirror = |core: &SignerCore| Ok(core.guard.update_mirror().map(|()| false)?);
+    let mirroring = async {
+        if core.guard.has_mirror() {
+            repeat(&core, mirror, "cannot copy the guard's archive, so a penalty may have to wait for Postgres").await;
+        }
+    };
     tokio::join!(
         repeat(&core, SignerCore::archive, "cannot archive the guard's old records, so they fill the memory"),
-        repeat(&core, mirror, "cannot copy the guard's archive, so a penalty may have to wait for Postgres"),
+        mirroring,
     );
 }
 
@@ -34,20 +39,21 @@ async fn repeat(core: &Arc<SignerCore>, round: fn(&SignerCore) -> Result<bool, E
     loop {
         let core = Arc::clone(core);
         let result = task::spawn_blocking(move || round(&core)).await;
-        let pause = match result.unwrap_or_else(|_| Err(Error::Internal("it panicked".into()))) {
+        match result.unwrap_or_else(|_| Err(Error::Internal("it panicked".into()))) {
             Ok(is_more_due) => {
                 if outage.over().is_some() {
                     info!("the guard's archive works again");
                 }
-                if is_more_due { Duration::ZERO } else { PAUSE }
+                if !is_more_due {
+                    tick::next(PAUSE).await;
+                }
             }
             Err(error) => {
                 if outage.failed() {
                     warn!(%error, "{warning}");
                 }
-                AFTER_FAILURE
+                time::sleep(AFTER_FAILURE).await;
             }
-        };
-        time::sleep(pause).await;
+        }
     }
 }

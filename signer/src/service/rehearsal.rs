@@ -4,12 +4,14 @@ use std::time::{Duration, Instant};
 
 use holdfast_proto::signer::v1;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::{sync::Notify, time::timeout};
 
 pub(super) struct Rehearsal {
     pub(super) name: &'static str,
     pace: Pace,
     began: Instant,
     state: Mutex<State>,
+    asked: Notify,
 }
 
 #[derive(Clone, Copy)]
@@ -35,17 +37,32 @@ impl State {
 
 impl Rehearsal {
     pub(super) fn new(name: &'static str, pace: Pace) -> Self {
-        Self { name, pace, began: Instant::now(), state: Mutex::default() }
+        Self { name, pace, began: Instant::now(), state: Mutex::default(), asked: Notify::new() }
     }
 
     pub(super) fn ask(&self) {
         self.state().asked = Some(Instant::now());
+        self.asked.notify_one();
     }
 
     pub(super) fn is_due(&self, now: Instant) -> bool {
+        self.due_in(now).is_zero()
+    }
+
+    /// Waits until it is due. Only one task may wait.
+    pub(super) async fn until_due(&self) {
+        while !self.is_due(Instant::now()) {
+            let _ = timeout(self.due_in(Instant::now()), self.asked.notified()).await;
+        }
+    }
+
+    fn due_in(&self, now: Instant) -> Duration {
         let state = self.state();
         let pause = if state.problem.is_some() { self.pace.after_failure } else { self.pace.after_success };
-        state.is_pending() || state.tried.is_some_and(|tried| tried + pause <= now)
+        match state.tried {
+            Some(tried) if !state.is_pending() => (tried + pause).saturating_duration_since(now),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Notes the end of an attempt. One that found nothing, but could not try everything, is no success.
@@ -101,6 +118,17 @@ mod tests {
         let described = rehearsal.describe();
         assert_eq!((due_after(), described.problem.as_str()), ([false, true, true], "broken"));
         assert!(described.success_age_ms.is_some());
+    }
+
+    #[tokio::test]
+    async fn a_request_ends_the_wait() {
+        let day = Duration::from_secs(86_400);
+        let rehearsal = Rehearsal::new("test", Pace { after_success: day, after_failure: day });
+        rehearsal.end(Instant::now(), Ok(true));
+        let mut due = std::pin::pin!(rehearsal.until_due());
+        assert!(timeout(Duration::ZERO, &mut due).await.is_err());
+        rehearsal.ask();
+        due.await;
     }
 
     #[test]

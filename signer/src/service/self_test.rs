@@ -5,7 +5,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_ops::tick;
 use tokio::{task, time};
 
 use super::{rehearsal, signer::SignerCore};
@@ -13,8 +12,8 @@ use super::{rehearsal, signer::SignerCore};
 /// So that the doctor knows of a broken file or token within five minutes.
 pub(super) const CUSTODY: rehearsal::Pace =
     rehearsal::Pace { after_success: Duration::from_secs(200), after_failure: Duration::from_secs(30) };
-/// How often to look whether a rehearsal is due.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The least time between two rehearsals, however often operators ask for one.
+const REHEARSAL_PAUSE: Duration = Duration::from_millis(500);
 
 pub(super) struct Pace {
     /// How often to test while all is well and no call fails.
@@ -50,18 +49,16 @@ pub(super) async fn keep_testing(core: Arc<SignerCore>, pace: Pace) {
 /// Keeps checking that the next start would open the seed.
 pub(super) async fn keep_rehearsing(core: Arc<SignerCore>) {
     let Some((restart, rehearsal)) = &core.restart else { return };
-    time::sleep(POLL_INTERVAL).await;
     loop {
+        time::sleep(REHEARSAL_PAUSE).await;
+        rehearsal.until_due().await;
         let began = Instant::now();
-        if rehearsal.is_due(began) {
-            let core = Arc::clone(&core);
-            let attempt = move || core.restart.iter().try_for_each(|(restart, _)| restart.rehearse(&*core.custody));
-            let result = match task::spawn_blocking(attempt).await {
-                Ok(result) => result.map_err(|error| error.to_string()),
-                Err(_) => Err("it panicked".into()),
-            };
-            rehearsal.end(began, result.map(|()| restart.is_complete()));
-        }
-        tick::next(POLL_INTERVAL).await;
+        let core = Arc::clone(&core);
+        let attempt = move || core.restart.iter().try_for_each(|(restart, _)| restart.rehearse(&*core.custody));
+        let result = match task::spawn_blocking(attempt).await {
+            Ok(result) => result.map_err(|error| error.to_string()),
+            Err(_) => Err("it panicked".into()),
+        };
+        rehearsal.end(began, result.map(|()| restart.is_complete()));
     }
 }

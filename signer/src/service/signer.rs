@@ -12,6 +12,7 @@ use holdfast_ops::outage::Outage;
 use holdfast_proto::{error::Error, identity::Identity, lightning::ChannelRef, signer::v1, tls::Credentials};
 use lightning::ln::chan_utils::ChannelTransactionParameters;
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
 use super::{
     channels::{Channel, Channels},
@@ -221,6 +222,11 @@ impl SignerCore {
             Some(_) => Ok(None),
             None => self.guard.mark().map(Some),
         }
+    }
+
+    /// The result changes whenever there is a new [mark](Self::mark).
+    pub fn commits(&self) -> watch::Receiver<()> {
+        self.guard.commits()
     }
 
     /// Compares the guard with a mark from an earlier run.
