@@ -10,6 +10,7 @@ use std::{
 use holdfast_client::{Node, v1};
 use holdfast_ops::{
     outage::Outage,
+    tick,
     token_bucket::{Bucket, Rate},
 };
 use holdfast_proto::roles::OperatorRole;
@@ -181,7 +182,7 @@ impl Access {
                 Err(failure) if outage.failed() => tracing::error!(error = %failure.cause, "cannot call the node"),
                 Err(_) => {}
             }
-            sleep(LOOK).await;
+            tick::next(LOOK).await;
         }
     }
 
@@ -189,7 +190,11 @@ impl Access {
     pub async fn follow_local_revocations(&self, folder: &Path) {
         let outage = Outage::default();
         loop {
-            sleep(LOOK).await;
+            tick::next(LOOK).await;
+            // The first revocation creates it.
+            if matches!(folder.try_exists(), Ok(false)) {
+                continue;
+            }
             let folder = folder.to_owned();
             let loaded = spawn_blocking(move || revoked::load(&folder)).await;
             match loaded.unwrap_or_else(|error| Err(error.to_string())) {

@@ -7,6 +7,7 @@
 use std::{collections::HashSet, mem, sync::Arc, time::Duration};
 
 use holdfast_client::v1::{self, event::Subject};
+use holdfast_ops::tick;
 use tokio::time::sleep;
 use tonic::Status;
 
@@ -121,7 +122,7 @@ pub async fn demand_receipts(gateway: Arc<Gateway>) {
         let at_node = answer.map_or(0, |answer| answer.overdue_count.max(0));
         let here = holdfast_proto::node::count(receipts.overdue.borrow().len());
         gateway.metrics.overdue.set(at_node.saturating_add(here.into()));
-        sleep(DEMAND_INTERVAL).await;
+        tick::next(DEMAND_INTERVAL).await;
     }
 }
 
