@@ -8,7 +8,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use crate::identity::Identity;
 
-/// Whoever relays an order can pad its chain, and so make any number of valid ones.
+/// A replica can pad the chain of an order, and so make any number of valid ones.
 const MOST: usize = 8;
 
 #[derive(Default)]
