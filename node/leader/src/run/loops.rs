@@ -16,7 +16,7 @@ use holdfast_lightning::{
     peers::{gate::policies::Policies, handlers::OnionMessenger},
 };
 use holdfast_net::{Outbound, fetch::Source};
-use holdfast_ops::tick;
+use holdfast_ops::{progress, tick};
 use holdfast_requests::clock::unix_now;
 use lightning::{
     ln::{
@@ -133,22 +133,31 @@ impl Background {
 }
 
 /// Handles events and forwards HTLCs as soon as LDK has some.
+///
+/// LDK announces each change, but not all that follows from it later: a forward may wait for a peer, and the gate delays some
+/// messages. So the loop polls while an HTLC waits, and for a while after each change. Otherwise, it makes a pass only when
+/// it must wake for the watchdog. That pass finds a deadlock in an idle LDK, and serves the timeouts of many seconds.
 async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_messenger: Arc<OnionMessenger>) {
+    let mut changed_at = Instant::now();
     loop {
-        holdfast_ops::progress::beat();
+        progress::beat();
         let pass = || node.handle_events(&*events, &onion_messenger, || node.hub().flush());
         block_in_place(|| node.handled.events.run(pass));
+        let is_busy =
+            changed_at.elapsed() < BUSY_FOR || block_in_place(|| node.manager.needs_pending_htlc_processing());
         tokio::select! {
             () = node.manager.get_event_or_persistence_needed_future() => {}
             () = node.monitors.get_update_future() => {}
             () = onion_messenger.get_update_future() => {}
-            // LDK does not announce that an HTLC is due for forwarding.
-            () = tick::next(LOOK) => {}
+            () = tick::next(if is_busy { POLL_INTERVAL } else { progress::BEAT_INTERVAL }) => continue,
         }
+        changed_at = Instant::now();
     }
 }
 
-const LOOK: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How long the loop polls after a change. The gate delays a repeated `shutdown` and a burst of policies by two seconds.
+const BUSY_FOR: Duration = Duration::from_secs(3);
 
 /// Applies each change of the quarantine to the parked events and the connections.
 async fn follow_quarantine(node: Arc<LightningNode>, events: Arc<Events>) {
@@ -184,7 +193,7 @@ async fn resume_withdrawals(node: Arc<LightningNode>) {
 /// Sends messages that a commit has released.
 async fn send_messages(node: Arc<LightningNode>, ready: Arc<Notify>) {
     loop {
-        holdfast_ops::progress::patiently(ready.notified()).await;
+        progress::patiently(ready.notified()).await;
         block_in_place(|| node.calls.queue().followed().in_scope(|| node.hub().flush()));
     }
 }

@@ -66,7 +66,7 @@ impl Policies {
     }
 
     /// Signs the policies that wait, with at most half of the signer's time. They leave with the next flush, which
-    /// visits every channel, and comes ten times a second anyway. Runs until dropped.
+    /// visits every channel, and comes within a second anyway. Runs until dropped.
     pub async fn run(self: Arc<Self>) {
         loop {
             self.due.notified().await;
