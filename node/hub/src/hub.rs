@@ -12,7 +12,11 @@ use holdfast_wire::{
     bolt8::Secret,
     link::{Call, Link},
 };
-use tokio::{runtime::Handle, sync::broadcast, time::timeout};
+use tokio::{
+    runtime::Handle,
+    sync::{broadcast, watch},
+    time::timeout,
+};
 
 use crate::{
     connection::PeerInfo,
@@ -61,6 +65,7 @@ impl Hub {
             node,
             peers: peers.clone(),
             stranded: Stranded::new(Instant::now()),
+            disconnections: watch::Sender::default(),
             onions: Default::default(),
         };
         let leading = v1::Leading { term, node_id, chain_hash, only_tor };
@@ -128,6 +133,11 @@ impl Hub {
     /// Sends the node's pending messages to its peers. Blocks.
     pub fn flush(&self) {
         self.peers.flush();
+    }
+
+    /// Signals each time that a peer is no longer [connected](Self::is_connected), from now on.
+    pub fn disconnections(&self) -> watch::Receiver<()> {
+        self.relay.disconnections.subscribe()
     }
 
     /// Reports peers that have lost their connection because of its front. Dial them again at once.

@@ -9,7 +9,10 @@ use bitcoin::secp256k1::PublicKey;
 use holdfast_ops::token_bucket::{Bucket, Rate};
 use holdfast_proto::front::v1::{self, relay_request::Kind as Request, relay_response::Kind as Response};
 use lightning::ln::msgs::WarningMessage;
-use tokio::{sync::mpsc, time::timeout};
+use tokio::{
+    sync::{mpsc, watch},
+    time::timeout,
+};
 
 use crate::{
     connection::Connection,
@@ -37,6 +40,8 @@ pub struct Relay {
     pub peers: Arc<Peers>,
     pub tickets: Tickets,
     pub stranded: Stranded,
+    /// Signals the end of each connection.
+    pub disconnections: watch::Sender<()>,
     pub onions: Onions,
 }
 
@@ -126,6 +131,7 @@ impl Relay {
             // If neither side hung up, the front may have failed.
             let is_unexplained = connection.is_open() || front.ended.is_cancelled();
             connection.hang_up("the call has ended");
+            self.disconnections.send_replace(());
             if is_unexplained && connection.is_introduced() && front.is_leaving().await {
                 self.stranded.add(peer.node_id, Instant::now());
             }

@@ -18,7 +18,10 @@ use holdfast_proto::{error::Error, rule::Rule};
 use holdfast_requests::quarantine::{Quarantine, Suspect};
 use lightning::ln::channel_state::ChannelDetails;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::Notify;
+use tokio::{
+    sync::{Notify, watch},
+    time,
+};
 
 /// The address at which we last reached each peer. Every leader dials it first, so that an address that hangs, such as an
 /// onion address while Tor is stuck, delays only one connection.
@@ -31,7 +34,7 @@ const EARLY_DIALS: u32 = 80;
 const LONGEST_EARLY_RETRY: Duration = Duration::from_secs(5);
 /// A shorter connection does not count: a peer that hangs up at once is dialed less and less often.
 const STEADY: Duration = Duration::from_secs(10);
-/// How often the dialer looks for broken connections.
+/// How often the dialer looks at the connections at most, unless it gets a new peer or a front fails.
 const LOOK: Duration = Duration::from_millis(250);
 /// How many addresses of a node are tried to deliver a message.
 const MAX_ADDRESSES: usize = 8;
@@ -282,13 +285,14 @@ impl Dialer {
     /// Keeps the wanted connections up, until dropped.
     pub async fn run(self: Arc<Self>) {
         let mut stranded = self.hub.stranded();
+        let mut disconnections = self.hub.disconnections();
         loop {
             self.hub.has_front().await;
             for (turn, node_id, addresses) in self.due() {
                 let this = self.clone();
                 tokio::spawn(async move {
                     if !turn.is_zero() {
-                        tokio::time::sleep(turn).await;
+                        time::sleep(turn).await;
                     }
                     let mut last = Err(Error::unavailable(format!("peer {node_id}: no address is known")));
                     for address in addresses {
@@ -302,7 +306,7 @@ impl Dialer {
             }
             let first = tokio::select! {
                 () = self.look.notified() => None,
-                () = tick::next(LOOK) => None,
+                () = self.until_due(&mut disconnections) => None,
                 peer = stranded.recv() => peer.ok(),
             };
             // It was not their fault that these peers lost their connection, so they need not wait.
@@ -311,6 +315,23 @@ impl Dialer {
                     (peer.dials, peer.next) = (0, Instant::now());
                 }
             }
+        }
+    }
+
+    /// Waits for the first tick at which [`Self::due`] may have work. None comes while all connections are steady.
+    async fn until_due(&self, disconnections: &mut watch::Receiver<()>) {
+        let now = Instant::now();
+        let next_look = |(node_id, peer): (&PublicKey, &WantedPeer)| peer.next_look(self.is_connected(node_id), now);
+        let next = self.lock().iter().filter_map(next_look).min();
+        let next = next.map(|next| tick::after(time::Instant::now().max(next.into()), LOOK));
+        let disconnected = async {
+            // Fails only if the hub is dropped.
+            let _ = disconnections.changed().await;
+            tick::next(LOOK).await;
+        };
+        match next {
+            Some(next) => _ = time::timeout_at(next, disconnected).await,
+            None => disconnected.await,
         }
     }
 
@@ -379,6 +400,14 @@ impl WantedPeer {
     /// Whether the peer was not dialed yet, or the last dial succeeded.
     fn is_hopeful(&self) -> bool {
         self.dials == 0 || self.connected.is_some()
+    }
+
+    /// When the dialer must look at the peer again. `None` if only a disconnection can change anything.
+    fn next_look(&self, is_connected: bool, now: Instant) -> Option<Instant> {
+        if self.dialing {
+            return Some(now);
+        }
+        (!is_connected || self.dials > 0).then_some(self.next)
     }
 
     /// Schedules the next dial. This does not depend on the last one's success: the connection may not last.
@@ -475,6 +504,42 @@ mod tests {
         peer.is_there(start + STEADY);
         assert_eq!(peer.dials, 0);
         assert!(peer.next <= start + LONGEST_RETRY);
+    }
+
+    #[test]
+    fn the_dialer_rests_only_while_a_connection_is_steady() {
+        let (mut peer, start) = (WantedPeer::new(), Instant::now());
+        peer.connected = Some(start);
+        peer.wait(start, 0.0);
+        let next = Some(start + FIRST_RETRY);
+        assert_eq!([true, false].map(|is_connected| peer.next_look(is_connected, start)), [next, next]);
+        peer.is_there(start + STEADY);
+        assert_eq!([true, false].map(|is_connected| peer.next_look(is_connected, start)), [None, next]);
+        peer.dialing = true;
+        assert_eq!(peer.next_look(true, start), Some(start));
+    }
+
+    #[tokio::test]
+    async fn p10_a_resting_dialer_dials_a_peer_that_has_hung_up() {
+        let rig = Rig::new(Keypair::random());
+        let key = Keypair::random();
+        let kv = Arc::new(BufferedKv::new(Arc::default(), []));
+        let (listener, address) = listen();
+        let leader = rig.leader(1);
+        let _front = rig.built_in_front(&leader).await;
+        let graph = Arc::new(Graph::new(bitcoin::Network::Regtest, Arc::new(TracingLogger)));
+        let quarantine = Quarantine::load(kv.clone(), 1, NodeMetrics::default(), |_| Relation::Channel);
+        let dialer = Arc::new(Dialer::new(leader.hub.clone(), graph, Arc::new(quarantine), kv));
+        let address = address.to_string();
+        let answer = async { soon(Peer::answer(soon(listener.accept()).await.unwrap().0, &key)).await.unwrap() };
+        let (connected, peer) = tokio::join!(dialer.connect(key.public, &address), answer);
+        connected.unwrap();
+        dialer.recovers(key.public, &[address]);
+        let mut disconnections = leader.hub.disconnections();
+        assert!(dialer.due().is_empty());
+        drop(peer);
+        soon(dialer.until_due(&mut disconnections)).await;
+        assert_eq!(dialer.due().len(), 1);
     }
 
     #[test]
