@@ -100,7 +100,7 @@ impl Bitcoind {
 
     /// Waits until the tip is another block than `known`.
     pub async fn tip_changed(&self, known: BlockHash) {
-        self.fleet.until(|view| view.tip().filter(|tip| tip.header.block_hash() != known).map(drop)).await;
+        self.fleet.until_tip(|tip| tip.header.block_hash() != known).await;
     }
 
     /// Waits until the [status](Self::status) has another height than `known`.
@@ -110,7 +110,7 @@ impl Bitcoind {
 
     /// Waits until the best chain has this height.
     pub async fn reaches(&self, height: u32) {
-        self.fleet.until(|view| view.tip().filter(|tip| tip.height >= height).map(drop)).await;
+        self.fleet.until_tip(|tip| tip.height >= height).await;
     }
 
     pub async fn block_hash(&self, height: u32) -> io::Result<BlockHash> {

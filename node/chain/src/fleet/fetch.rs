@@ -64,6 +64,7 @@ impl Fleet {
         let headers = self.descend(root, period_start(root.height.saturating_sub(DEPTH))).await?;
         if let Some((header, older)) = headers.split_first() {
             self.view().plant(*header, root.height, older);
+            self.moved.send_replace(());
         }
         Ok(())
     }

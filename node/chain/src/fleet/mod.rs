@@ -23,6 +23,7 @@ use std::{
 use bitcoin::{Block, BlockHash, Network};
 use futures::{StreamExt, stream::FuturesUnordered};
 use holdfast_bitcoind::{Failure, Rpc};
+use lightning_block_sync::BlockHeaderData;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
     sync::{self, mpsc},
@@ -47,6 +48,8 @@ pub struct Fleet {
     members: Mutex<BTreeMap<Id, Member>>,
     /// Signals each change of the view.
     changed: sync::watch::Sender<()>,
+    /// Signals only the changes of the tip. Each check changes the view, and would wake those who wait for a block.
+    moved: sync::watch::Sender<()>,
     /// Makes all checks run now.
     poked: sync::watch::Sender<()>,
     /// The signer, LDK and the other bitcoinds all need a new block.
@@ -69,8 +72,8 @@ pub struct Member {
 
 impl Fleet {
     fn new(network: Network) -> Self {
-        let (members, changed, poked, recent) = Default::default();
-        Self { view: Mutex::new(View::new(network)), members, changed, poked, recent }
+        let (members, changed, moved, poked, recent) = Default::default();
+        Self { view: Mutex::new(View::new(network)), members, changed, moved, poked, recent }
     }
 
     pub fn view(&self) -> MutexGuard<'_, View> {
@@ -80,8 +83,12 @@ impl Fleet {
     /// Changes the view, and chooses the tip again.
     pub fn update<T>(&self, change: impl FnOnce(&mut View) -> T) -> T {
         let mut view = self.view();
+        let old_tip = view.tip().map(|tip| tip.header);
         let result = change(&mut view);
         view.choose();
+        if view.tip().map(|tip| tip.header) != old_tip {
+            self.moved.send_replace(());
+        }
         self.changed.send_replace(());
         result
     }
@@ -95,6 +102,15 @@ impl Fleet {
             }
             // A bitcoind's silence is no change, but may be what the caller waits for.
             let _ = timeout(SLOW, changed.changed()).await;
+        }
+    }
+
+    /// Waits until there is a tip that `is_awaited` accepts.
+    pub async fn until_tip(&self, is_awaited: impl Fn(&BlockHeaderData) -> bool) {
+        let mut moved = self.moved.subscribe();
+        while !self.view().tip().is_some_and(&is_awaited) {
+            // Cannot fail: we have the sender.
+            let _ = moved.changed().await;
         }
     }
 

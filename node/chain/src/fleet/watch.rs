@@ -67,8 +67,10 @@ impl Fleet {
                     (report.look, report.asked) = (Some(look.map_err(|failure| failure.to_string())), None);
                 }
             });
-            sleep(PAUSE).await;
-            let _ = timeout(PACE - PAUSE, poked.changed()).await;
+            let ended = Instant::now();
+            if timeout(PACE, poked.changed()).await.is_ok() {
+                sleep(PAUSE.saturating_sub(ended.elapsed())).await;
+            }
         }
     }
 
