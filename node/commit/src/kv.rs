@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, ops::Bound, sync::Arc};
 use holdfast_model::{KvKey, KvWrite};
 use lightning::{io, util::persist::KVStoreSync};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::watch;
 
 use super::queue::CommitQueue;
 
@@ -13,6 +14,8 @@ use super::queue::CommitQueue;
 pub struct BufferedKv {
     queue: Arc<CommitQueue>,
     records: Mutex<BTreeMap<KvKey, Vec<u8>>>,
+    /// Signals the writes to each namespace that somebody has waited for.
+    awaited: Mutex<BTreeMap<&'static str, watch::Sender<()>>>,
 }
 
 impl BufferedKv {
@@ -22,7 +25,7 @@ impl BufferedKv {
     }
 
     pub fn with_sorted(queue: Arc<CommitQueue>, records: BTreeMap<KvKey, Vec<u8>>) -> Self {
-        Self { queue, records: Mutex::new(records) }
+        Self { queue, records: Mutex::new(records), awaited: Mutex::default() }
     }
 
     pub fn get(&self, namespace: &str, name: &str) -> Option<Vec<u8>> {
@@ -52,6 +55,15 @@ impl BufferedKv {
         self.names_in(namespace, "")
     }
 
+    /// Waits until the namespace has a record whose name `is_awaited` accepts. It need not be committed yet.
+    pub async fn until_any(&self, namespace: &'static str, is_awaited: impl Fn(&str) -> bool) {
+        let mut written = self.awaited.lock().entry(namespace).or_default().subscribe();
+        while !self.names(namespace).iter().any(|name| is_awaited(name)) {
+            // Cannot fail: we keep the sender.
+            let _ = written.changed().await;
+        }
+    }
+
     /// Up to `limit` records of a namespace, in order, whose names follow `after`.
     pub fn page(&self, primary: &str, secondary: &str, after: Option<&str>, limit: usize) -> Vec<(String, Vec<u8>)> {
         let first = match after {
@@ -73,6 +85,9 @@ impl BufferedKv {
         // Pushed under the lock, so that the store sees two writes of one key in the same order as readers here.
         let mut records = self.records();
         records.insert(key.clone(), value.clone());
+        if let Some(written) = self.awaited.lock().get(key.primary.as_str()) {
+            written.send_replace(());
+        }
         self.queue.pending().kv.push(KvWrite::Put { key, value });
     }
 
@@ -133,7 +148,22 @@ fn kv_key(primary: &str, secondary: &str, key: &str) -> KvKey {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
+
+    #[test]
+    fn a_wait_ends_with_the_first_awaited_record_of_its_namespace() {
+        let kv = BufferedKv::new(Arc::default(), []);
+        let wait = || kv.until_any("a", |name| name != "old").boxed();
+        let mut first = wait();
+        for (namespace, name) in [("b", "new"), ("a", "old")] {
+            kv.put(namespace, name, vec![]);
+            assert!((&mut first).now_or_never().is_none());
+        }
+        kv.stage("a", "new", vec![]);
+        assert!(first.now_or_never().is_some() && wait().now_or_never().is_some());
+    }
 
     #[test]
     fn a_namespace_lists_only_its_own_keys() {

@@ -48,6 +48,7 @@ impl Onchain {
                     let _ = self.commit_sent(&signed).await;
                 }
             }
+            PendingSend::until_any(&self.kv).await;
             tick::next(POLL_INTERVAL).await;
         }
     }

@@ -55,6 +55,7 @@ impl Onchain {
                 }
             }
             while tasks.try_join_next().is_some() {}
+            Withdrawal::until_unfinished(&self.kv).await;
             tick::next(LOOK).await;
         }
     }

@@ -63,6 +63,11 @@ impl Withdrawal {
         Ok(all)
     }
 
+    /// Waits until one is [unfinished](Self::unfinished).
+    pub async fn until_unfinished(kv: &BufferedKv) {
+        kv.until_any(NAMESPACE, |_| true).await;
+    }
+
     /// Includes the deleted ones.
     pub fn count(kv: &BufferedKv) -> usize {
         kv.names(WITHDRAWALS).len() + pruned(kv)

@@ -57,6 +57,11 @@ impl PendingSend {
         kv.names(NAMESPACE).iter().filter_map(|name| stored::read(kv, NAMESPACE, name, stored::json).ok()?).collect()
     }
 
+    /// Waits until there is one.
+    pub async fn until_any(kv: &BufferedKv) {
+        kv.until_any(NAMESPACE, |_| true).await;
+    }
+
     /// Like [`Self::all`], but fails if a record is damaged.
     pub(crate) fn try_all(kv: &BufferedKv) -> Result<Vec<Self>, stored::Damaged> {
         let read = |name: &String| stored::read(kv, NAMESPACE, name, stored::json::<Self>).transpose();
