@@ -14,24 +14,17 @@
 //!
 //! Uses `commit`, `calls`, `ledger` and the wallet.
 
-use std::{
-    collections::HashSet,
-    iter,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::Duration,
-};
+use std::{collections::HashSet, iter, sync::Arc, time::Duration};
 
 use bitcoin::{Block, Transaction, Txid};
 use holdfast_commit::{kv::BufferedKv, stored};
 use holdfast_model::Effect;
+use holdfast_ops::tick;
 use holdfast_proto::error::Error;
 use holdfast_requests::calls::{Calls, pending::PendingSend};
 use holdfast_wallet::Wallet;
 use tokio::{
-    sync::{RwLock, RwLockReadGuard},
+    sync::{Notify, RwLock, RwLockReadGuard, watch},
     task::block_in_place,
     time::sleep,
 };
@@ -53,8 +46,8 @@ pub struct Settled {
     ledger: Arc<Ledger>,
     /// Whether the table lacks a move, because its commit has failed. A move holds the lock until its commit.
     is_behind: RwLock<bool>,
-    /// Whether a rescan has recalled transactions since the last move. It may recall all of them.
-    has_scanned: AtomicBool,
+    /// Notified when a rescan has recalled transactions. It may recall all of them.
+    scanned: Notify,
 }
 
 /// No transaction leaves memory while this exists.
@@ -65,7 +58,7 @@ pub struct Held<'a> {
 
 impl Settled {
     pub fn new(calls: Arc<Calls>, kv: Arc<BufferedKv>, wallet: Arc<Wallet>, ledger: Arc<Ledger>) -> Self {
-        Self { calls, kv, wallet, ledger, is_behind: RwLock::default(), has_scanned: AtomicBool::default() }
+        Self { calls, kv, wallet, ledger, is_behind: RwLock::default(), scanned: Notify::new() }
     }
 
     /// Waits until the table has all transactions that memory lacks. You may call it again while you hold its result,
@@ -93,7 +86,9 @@ impl Settled {
     pub async fn recall_block(&self, block: &Block) -> Result<Held<'_>, Error> {
         let txids: Vec<Txid> = block_in_place(|| block.txdata.iter().map(Transaction::compute_txid).collect());
         let (held, count) = self.recall_counted(&txids).await?;
-        self.has_scanned.fetch_or(count > 0, Ordering::Relaxed);
+        if count > 0 {
+            self.scanned.notify_one();
+        }
         Ok(held)
     }
 
@@ -117,17 +112,21 @@ impl Settled {
     }
 
     /// Runs until dropped.
-    pub async fn keep_moving(self: Arc<Self>) {
-        let mut finished = None;
+    pub async fn keep_moving(self: Arc<Self>, mut blocks: watch::Receiver<()>) {
+        let period = || block_in_place(|| self.wallet.best_block().height) / BLOCKS_BETWEEN_MOVES;
+        sleep(POLL_INTERVAL).await;
         loop {
-            sleep(POLL_INTERVAL).await;
-            let period = Some(block_in_place(|| self.wallet.best_block().height) / BLOCKS_BETWEEN_MOVES);
-            if self.has_scanned.swap(false, Ordering::Relaxed) {
-                finished = None;
+            let current = period();
+            if self.calls.must_run().is_err() || self.move_some().await != Some(0) {
+                sleep(POLL_INTERVAL).await;
+                continue;
             }
-            if finished != period && self.calls.must_run().is_ok() && self.move_some().await == Some(0) {
-                finished = period;
+            let next_period = async { while blocks.changed().await.is_ok() && period() == current {} };
+            tokio::select! {
+                () = next_period => {}
+                () = self.scanned.notified() => {}
             }
+            tick::next(POLL_INTERVAL).await;
         }
     }
 

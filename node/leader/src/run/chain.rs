@@ -1,6 +1,6 @@
 //! Follows the chain, and passes each block to the parts of the node in the order that they need.
 
-use std::{future::pending, sync::Arc, time::Duration};
+use std::{future::pending, mem, sync::Arc, time::Duration};
 
 use bitcoin::{Network, Transaction};
 use holdfast_chain::{Bitcoind, FeeEstimates, HeaderCache, Outbox, Position, explain, touching};
@@ -176,11 +176,12 @@ impl Listen for Chain {
     }
 }
 
-/// Runs until dropped.
-pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlocks>) {
+/// Runs until dropped. It signals `blocks` when all parts have new blocks, or have lost some to a reorganisation.
+pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlocks>, blocks: watch::Sender<()>) {
     let Synced { bitcoind, source, network, mut headers, tip } = synced;
     let mut client = SpvClient::new(tip, ChainPoller::new(source.clone(), network), &mut headers, &chain);
     let mut stored = None;
+    let mut is_at_tip = false;
     while !*chain.withholds.borrow() {
         let ours = block_in_place(|| chain.manager.current_best_block());
         if stored.replace(ours) != Some(ours) {
@@ -189,10 +190,17 @@ pub(super) async fn follow(chain: Chain, synced: Synced, handled: Arc<HandledBlo
         if source.is_done_with(ours.block_hash).await {
             handled.connected(ours.height);
         }
-        let _ = timeout(POLL, bitcoind.tip_changed(ours.block_hash)).await;
+        if mem::take(&mut is_at_tip) && source.has_shown(ours.block_hash).await {
+            bitcoind.tip_changed(ours.block_hash).await;
+        } else {
+            let _ = timeout(POLL, bitcoind.tip_changed(ours.block_hash)).await;
+        }
         match client.poll_best_tip().await {
-            Ok((ChainTip::Better(_), true)) => chain.reached_tip(),
-            Ok((ChainTip::Common, _)) => {}
+            Ok((ChainTip::Better(_), true)) => {
+                chain.reached_tip();
+                blocks.send_replace(());
+            }
+            Ok((ChainTip::Common, _)) => is_at_tip = true,
             // The replica logs the outage, or the block that is missing.
             Ok(_) => sleep(POLL).await,
             Err(error) => {

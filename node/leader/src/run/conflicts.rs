@@ -11,15 +11,15 @@ use bitcoin::Txid;
 use holdfast_ops::tick;
 use holdfast_wallet::DoubleSpent;
 use lightning::chain::channelmonitor::{ANTI_REORG_DELAY, Balance};
-use tokio::task::block_in_place;
+use tokio::{sync::watch::Receiver, task::block_in_place};
 
 use super::LightningNode;
 
-/// How often to look for a new block.
+/// The blocks that come within this time get one look.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// Runs until dropped.
-pub async fn watch(node: Arc<LightningNode>) {
+pub async fn watch(node: Arc<LightningNode>, mut blocks: Receiver<()>) {
     let (wallet, mut seen, mut logged) = (&node.onchain.wallet, None, HashSet::new());
     loop {
         block_in_place(|| {
@@ -40,6 +40,7 @@ pub async fn watch(node: Arc<LightningNode>) {
                 tracing::error!(%txid, "a withdrawal can no longer confirm: its payee was not paid");
             }
         });
+        let _ = blocks.changed().await;
         tick::next(LOOK).await;
     }
 }

@@ -26,7 +26,7 @@ use lightning::{
     util::ser::Writeable,
 };
 use tokio::{
-    sync::Notify,
+    sync::{Notify, watch},
     task::{JoinSet, block_in_place},
     time::{Instant, sleep},
 };
@@ -77,6 +77,7 @@ impl Background {
         block_in_place(|| queue.with_state(|locked| node.channels.prices.level_all(locked)));
         learn_channels(&node);
         let mut tasks = JoinSet::new();
+        let (new_blocks, blocks) = watch::channel(());
         tasks.spawn(on_own_thread("ldk-events", handle_events(node.clone(), events.clone(), onion_messenger.clone())));
         tasks.spawn(on_own_thread("ldk-messages", send_messages(node.clone(), process_messages)));
         tasks.spawn(follow_quarantine(node.clone(), events.clone()));
@@ -86,17 +87,17 @@ impl Background {
         let bitcoind = synced.bitcoind.clone();
         let claims = events.channels.fee_bumper.claims.clone();
         tasks.spawn(node.handled.clone().follow(claims, chain.queue.clone(), chain.outbox.clone()));
-        tasks.spawn(chain::follow(chain, synced, node.handled.clone()));
+        tasks.spawn(chain::follow(chain, synced, node.handled.clone(), new_blocks));
         tasks.spawn(node.payments.receiving.clone().cancel_overdue());
         tasks.spawn(node.payments.sending.clone().follow_revocations());
         tasks.spawn(node.payments.sending.accepted.clone().release_ended(node.keys.clone()));
         tasks.spawn(tick_claims(node.clone(), events.clone()));
         tasks.spawn(node.onchain.clone().divide_on_request());
-        tasks.spawn(node.channels.clone().follow_fundings());
-        tasks.spawn(conflicts::watch(node.clone()));
+        tasks.spawn(node.channels.clone().follow_fundings(blocks.clone()));
+        tasks.spawn(conflicts::watch(node.clone(), blocks.clone()));
         tasks.spawn(repeat_deferred(node.clone()));
         tasks.spawn(listen(node.clone()));
-        tasks.spawn(node.recoveries.clone().keep(recovery_outbox));
+        tasks.spawn(node.recoveries.clone().keep(recovery_outbox, blocks.clone()));
 
         let mut spawn =
             |name, work: BoxFuture<'static, ()>| drop(tasks.spawn(node.quarantine.clone().task(name, work)));
@@ -106,14 +107,14 @@ impl Background {
         spawn("receiving", node.payments.receiving.clone().receive().boxed());
         spawn("sending", finish_spending(node.clone()).boxed());
         spawn("withdrawals", resume_withdrawals(node.clone()).boxed());
-        spawn("withdrawal-events", node.onchain.clone().report_withdrawals().boxed());
+        spawn("withdrawal-events", node.onchain.clone().report_withdrawals(blocks.clone()).boxed());
         spawn("old-withdrawals", node.onchain.clone().keep_pruning_withdrawals().boxed());
         let screened = events.clone();
         spawn("screeners", async move { screened.channels.follow_screeners().await }.boxed());
         spawn("ledger-check", node.ledger.clone().keep_checking(events).boxed());
         spawn("consolidation", node.onchain.clone().consolidate_when_cheap().boxed());
         spawn("rescan", node.onchain.clone().scan_overlooked().boxed());
-        spawn("settled", node.onchain.settled.clone().keep_moving().boxed());
+        spawn("settled", node.onchain.settled.clone().keep_moving(blocks).boxed());
         spawn("ceiling", node.onchain.clone().keep_ceiling().boxed());
         spawn("peer-ages", keep_learning_channels(node.clone()).boxed());
         spawn("uptimes", node.channels.clone().measure_uptimes().boxed());

@@ -54,6 +54,10 @@ impl SignerFirst {
         state.shown == Some(tip) || state.refused.is_some()
     }
 
+    pub(super) async fn has_shown(&self, tip: BlockHash) -> bool {
+        self.state.lock().await.shown == Some(tip)
+    }
+
     /// Waits until the signer has seen `tip`, but not for long.
     async fn show(&self, tip: BlockHash) {
         let mut state = self.state.lock().await;

@@ -13,7 +13,7 @@ use holdfast_proto::{error::Error, node::v1};
 use holdfast_requests::calls::key_use::record_name;
 use lightning::chain::channelmonitor::ANTI_REORG_DELAY;
 use serde::{Deserialize, Serialize};
-use tokio::task::block_in_place;
+use tokio::{sync::watch, task::block_in_place};
 
 use super::progress::{Progress, Stage};
 use crate::Onchain;
@@ -88,11 +88,11 @@ impl Onchain {
     }
 
     /// Reports all further events. Runs until dropped.
-    pub async fn report_withdrawals(self: Arc<Self>) {
+    pub async fn report_withdrawals(self: Arc<Self>, mut blocks: watch::Receiver<()>) {
         self.forget_refused();
         let mut seen = None;
         // The records that can change only with the chain.
-        let mut resting = HashSet::new();
+        let mut resting = HashSet::<String>::new();
         loop {
             let version = Some(block_in_place(|| self.wallet.history_version()));
             if std::mem::replace(&mut seen, version) != version {
@@ -102,6 +102,10 @@ impl Onchain {
                 Ok(true) => continue,
                 Ok(false) => {}
                 Err(error) => tracing::debug!(%error, "cannot report the withdrawals now"),
+            }
+            tokio::select! {
+                () = self.kv.until_any(NAMESPACE, |name| !resting.contains(name)) => {}
+                _ = blocks.changed() => {}
             }
             tick::next(POLL_INTERVAL).await;
         }

@@ -14,7 +14,7 @@ use holdfast_proto::{
 use holdfast_requests::spend::Permit;
 use lightning::chain::{BestBlock, chaininterface::BroadcasterInterface, channelmonitor::Balance};
 use lightning_block_sync::{BlockSource, gossip::UtxoSource};
-use tokio::task::block_in_place;
+use tokio::{sync::watch, task::block_in_place};
 
 use super::{Funding, NAMESPACE, Source, Stage};
 use crate::channels::Channels;
@@ -23,7 +23,7 @@ use crate::channels::Channels;
 const PUBLISHED_WITHIN_BLOCKS: u32 = 1008;
 /// For how long a reorganisation may still remove the transaction.
 const BURIED_BLOCKS: u32 = 288;
-/// How often to look for a new block.
+/// The blocks that come within this time get one look.
 const LOOK: Duration = Duration::from_secs(1);
 
 impl Channels {
@@ -133,7 +133,7 @@ impl Channels {
     }
 
     /// Runs until dropped. The other wallet can broadcast its transaction itself, even after a cancellation.
-    pub async fn follow_fundings(self: Arc<Self>) {
+    pub async fn follow_fundings(self: Arc<Self>, mut blocks: watch::Receiver<()>) {
         let mut seen = None;
         loop {
             let tip = block_in_place(|| self.manager.current_best_block());
@@ -146,6 +146,7 @@ impl Channels {
                     }
                 }
             }
+            let _ = blocks.changed().await;
             tick::next(LOOK).await;
         }
     }

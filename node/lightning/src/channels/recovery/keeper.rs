@@ -26,7 +26,10 @@ use lightning::{
 };
 use lightning_block_sync::{BlockData, BlockSource, gossip::UtxoSource};
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{sync::Notify, task::block_in_place};
+use tokio::{
+    sync::{Notify, watch},
+    task::block_in_place,
+};
 
 use super::{
     asked::Asked,
@@ -40,7 +43,7 @@ use crate::{
     settled::Settled,
 };
 
-/// How often to look for a new block.
+/// The blocks that come within this time get one look. A look that has failed is repeated after it.
 const LOOK: Duration = Duration::from_secs(1);
 /// How many blocks one step of a search covers. Between steps, other recoveries get their turn.
 pub(super) const BLOCKS_A_STEP: u32 = 20;
@@ -153,7 +156,7 @@ impl Recoveries {
     }
 
     /// Follows all recoveries, until dropped.
-    pub async fn keep(self: Arc<Self>, outbox: Outbox) {
+    pub async fn keep(self: Arc<Self>, outbox: Outbox, mut blocks: watch::Receiver<()>) {
         let mut seen = None;
         loop {
             let tip = self.parts.manager.current_best_block();
@@ -178,9 +181,15 @@ impl Recoveries {
                 }
             };
             if !searching {
+                let due = async {
+                    if self.trouble().is_none() {
+                        let _ = blocks.changed().await;
+                    }
+                    tick::next(LOOK).await;
+                };
                 tokio::select! {
                     () = self.changed.notified() => seen = None,
-                    () = tick::next(LOOK) => {}
+                    () = due => {}
                 }
             }
         }
