@@ -184,7 +184,11 @@ impl Intake {
                     self.own().entry(subject).or_insert((gossip, since));
                 }
             }
-            let _ = timeout(RETRY, self.published.notified()).await;
+            if self.own().is_empty() {
+                self.published.notified().await;
+            } else {
+                let _ = timeout(RETRY, self.published.notified()).await;
+            }
         }
     }
 

@@ -266,8 +266,9 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
     const SELDOM: Duration = Duration::from_secs(30);
     let (mut paused, mut wait) = (node.calls.watch_pause(), SOON);
     loop {
+        let due = if wait == SOON { tick::after(Instant::now(), SOON) } else { Instant::now() + wait };
         // The end of a pause interrupts the wait.
-        let _ = tokio::time::timeout(wait, paused.changed()).await;
+        let _ = tokio::time::timeout_at(due, paused.changed()).await;
         if paused.borrow_and_update().is_some() || !node.keys.take_deferred() {
             wait = SOON;
             continue;

@@ -110,7 +110,11 @@ impl Screeners {
             if !decided.is_empty() {
                 return decided;
             }
-            let _ = timeout(POLL, changed.changed()).await;
+            if self.state().last_calls.is_empty() {
+                let _ = changed.changed().await;
+            } else {
+                let _ = timeout(POLL, changed.changed()).await;
+            }
         }
     }
 
@@ -175,6 +179,7 @@ impl Screeners {
         } else if state.last_calls.insert(screener.clone(), Instant::now()).is_none() {
             tracing::info!(screener, "a program screens channels");
             self.kv.put(NAMES, screener, Vec::new());
+            self.changed.send_replace(());
             for Waiting { undecided, .. } in state.waiting.values_mut() {
                 if undecided.iter().any(|other| is_same_program(screener, other)) {
                     undecided.insert(screener.clone());
@@ -291,6 +296,16 @@ mod tests {
         assert!(next.submit(&requested(), 1));
         assert!(next.decided().await[0].1.is_err());
         assert!(!next.submit(&requested(), 2) && !Screeners::load(kv).submit(&requested(), 3));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_first_screener_is_forgotten_if_it_goes_silent() {
+        let screeners = Screeners::load(Arc::new(BufferedKv::new(Arc::default(), [])));
+        let (decided, ()) = tokio::join!(timeout(2 * PATIENCE, screeners.decided()), async {
+            say(&screeners, "a", None, false).await;
+            assert_eq!(screeners.list().len(), 1);
+        });
+        assert!(decided.is_err() && screeners.list().is_empty());
     }
 
     #[tokio::test(start_paused = true)]

@@ -14,6 +14,7 @@ use holdfast_signer_client::RemoteKeys;
 use lightning::ln::channelmanager::RecentPaymentDetails;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{
+    sync::Notify,
     task::{block_in_place, spawn_blocking},
     time::sleep,
 };
@@ -30,6 +31,7 @@ type Preimage = [u8; 32];
 #[derive(Default)]
 pub struct EndedPayments {
     hashes: Mutex<BTreeMap<Hash, Option<Preimage>>>,
+    added: Notify,
     /// The payments that have failed since the last approval.
     failed: Mutex<Vec<Hash>>,
     /// Held while we report them to the signer.
@@ -40,6 +42,7 @@ impl EndedPayments {
     /// The signers keep the preimage, and have not seen one that only the chain has revealed.
     pub fn add(&self, hash: Hash, preimage: Option<Preimage>) {
         self.hashes().entry(hash).and_modify(|known| *known = known.or(preimage)).or_insert(preimage);
+        self.added.notify_one();
     }
 
     /// Has the next approval [release](Accepted::release_failed) this payment first.
@@ -75,6 +78,9 @@ impl Accepted {
     pub async fn release_ended(self: Arc<Self>, signer: Arc<RemoteKeys>) {
         let mut has_inherited = false;
         loop {
+            while has_inherited && self.ended.hashes().is_empty() {
+                self.ended.added.notified().await;
+            }
             let ended: Vec<_> = self.ended.hashes().keys().copied().collect();
             sleep(PAUSE).await;
             for some in ended.chunks(RELEASED_AT_ONCE) {

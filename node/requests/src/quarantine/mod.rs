@@ -79,6 +79,11 @@ impl State {
         trail::set_on_trial(self.trials.front().cloned());
     }
 
+    /// Only a takeover fills the quarantine, so an empty one stays empty.
+    fn is_empty(&self) -> bool {
+        self.trials.is_empty() && self.set_aside.is_empty()
+    }
+
     /// Whether it is set aside by name, or waits for its trial.
     fn singles_out(&self, suspect: &Suspect) -> bool {
         let waits = |group: &HashSet<_>| suspect.has_later_effects() && !group.contains(suspect);
@@ -251,6 +256,9 @@ impl Quarantine {
             // A clock that was set back must not prolong it.
             let now_s = unix_now();
             self.remove(|_, entry| now_s.abs_diff(entry.since_s) >= entry.until_s.saturating_sub(entry.since_s));
+            if self.state().is_empty() {
+                return self.released.notified().await;
+            }
             if timeout_at(tick::after(Instant::now(), LOOK), self.released.notified()).await.is_ok() {
                 return;
             }
