@@ -139,20 +139,23 @@ impl Background {
 /// messages. So the loop polls while an HTLC waits, and for a while after each change. Otherwise, it makes a pass only when
 /// it must wake for the watchdog. That pass finds a deadlock in an idle LDK, and serves the timeouts of many seconds.
 async fn handle_events(node: Arc<LightningNode>, events: Arc<Events>, onion_messenger: Arc<OnionMessenger>) {
-    let mut changed_at = Instant::now();
+    let mut busy_until = Instant::now();
+    let mut has_changed = true;
     loop {
         progress::beat();
         let pass = || node.handle_events(&*events, &onion_messenger, || node.hub().flush());
         block_in_place(|| node.handled.events.run(pass));
-        let is_busy =
-            changed_at.elapsed() < BUSY_FOR || block_in_place(|| node.manager.needs_pending_htlc_processing());
-        tokio::select! {
-            () = node.manager.get_event_or_persistence_needed_future() => {}
-            () = node.monitors.get_update_future() => {}
-            () = onion_messenger.get_update_future() => {}
-            () = tick::next(if is_busy { POLL_INTERVAL } else { progress::BEAT_INTERVAL }) => continue,
+        // Counted from the end of the pass, which lasts as long as an outage of the signer.
+        if has_changed {
+            busy_until = Instant::now() + BUSY_FOR;
         }
-        changed_at = Instant::now();
+        let is_busy = Instant::now() < busy_until || block_in_place(|| node.manager.needs_pending_htlc_processing());
+        has_changed = tokio::select! {
+            () = node.manager.get_event_or_persistence_needed_future() => true,
+            () = node.monitors.get_update_future() => true,
+            () = onion_messenger.get_update_future() => true,
+            () = tick::next(if is_busy { POLL_INTERVAL } else { progress::BEAT_INTERVAL }) => false,
+        };
     }
 }
 
