@@ -530,6 +530,7 @@ mod tests {
         let graph = Arc::new(Graph::new(bitcoin::Network::Regtest, Arc::new(TracingLogger)));
         let quarantine = Quarantine::load(kv.clone(), 1, NodeMetrics::default(), |_| Relation::Channel);
         let dialer = Arc::new(Dialer::new(leader.hub.clone(), graph, Arc::new(quarantine), kv));
+        soon(leader.hub.has_front()).await;
         let address = address.to_string();
         let answer = async { soon(Peer::answer(soon(listener.accept()).await.unwrap().0, &key)).await.unwrap() };
         let (connected, peer) = tokio::join!(dialer.connect(key.public, &address), answer);
