@@ -109,7 +109,7 @@ impl Replica {
             reader: Arc::new(PgReader::of_primary(self.config.postgres.clone())),
             peers,
         };
-        let assembled = Box::pin(LightningNode::assemble(parts, phases)).await?;
+        let assembled = LightningNode::assemble(parts, phases).await?;
         if was_emptied || assembled.node.restore().behind().is_some() {
             self.grant_only_reading();
         }

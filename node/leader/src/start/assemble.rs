@@ -6,6 +6,7 @@ mod peers;
 
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use holdfast_chain::Outbox;
 use holdfast_commit::committer::{Committer, LdkMachine};
 use holdfast_gossip::announcement::{Announcement, Announcer};
@@ -87,7 +88,13 @@ pub struct Assembled {
 impl LightningNode {
     /// Loads the node, brings it up to date with the chain, and assembles its parts. Until the result's loops run, the
     /// node only talks to bitcoind and the signer.
-    pub async fn assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
+    // A crate that awaits an unboxed future compiles all of it. This one has LDK's decoders, which the rehearsal has too.
+    #[inline(never)]
+    pub fn assemble(parts: NodeParts, phases: &mut Phases) -> BoxFuture<'_, Result<Assembled, StartError>> {
+        Box::pin(Self::load_and_assemble(parts, phases))
+    }
+
+    async fn load_and_assemble(parts: NodeParts, phases: &mut Phases) -> Result<Assembled, StartError> {
         let NodeParts { sources, announcement, outbound, metrics, acceptance, reserve, ceiling_sat, .. } = parts;
         let burn_limit = BurnLimit::new(acceptance.burn_exempt_peers.clone());
         let screening = Screening::new(acceptance.max_forward_percent, burn_limit, metrics.clone());
