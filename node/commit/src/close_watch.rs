@@ -45,6 +45,8 @@ where
         self.monitors.watch_channel(id, monitor)
     }
 
+    // Most methods of the manager reach this. The attribute lets their callers' crates share one copy of the monitors' code.
+    #[inline(never)]
     fn update_channel(&self, id: ChannelId, update: &ChannelMonitorUpdate) -> ChannelMonitorUpdateStatus {
         if (self.queue.close_records().is_signed(&id) || (self.is_stale)(&id))
             && let Some(quiet) = without_broadcast(update)

@@ -1,4 +1,7 @@
 //! Encodes LDK's large objects in one pass. Its own `encode` makes two, the first only to learn the length.
+//!
+//! LDK's encoders are large and generic. In a release build, each crate compiles its own copy of a generic function and of
+//! all that it calls, unless the function is `#[inline(never)]` and one of the crate's dependencies has compiled it already.
 
 use lightning::{
     chain::channelmonitor::ChannelMonitor,
@@ -13,6 +16,7 @@ pub fn encode(object: &impl Writeable, about: usize) -> Vec<u8> {
 }
 
 /// Like [`encode`], and makes sure that LDK can read the monitor back.
+#[inline(never)]
 pub fn encode_monitor<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>, about: usize) -> Vec<u8> {
     let mut writer = MonitorWriter { bytes: buffer(about), last_sizes: [0; 2] };
     monitor.write(&mut writer).expect("a vector takes everything");
@@ -20,6 +24,7 @@ pub fn encode_monitor<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>, about:
 }
 
 /// Replaces the content of `bytes`, and keeps its memory.
+#[inline(never)]
 pub(crate) fn encode_over(object: &impl Writeable, mut bytes: Vec<u8>) -> Vec<u8> {
     bytes.clear();
     object.write(&mut bytes).expect("a vector takes everything");
