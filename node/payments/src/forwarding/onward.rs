@@ -9,6 +9,7 @@ use std::{
 };
 
 use bitcoin::secp256k1::{PublicKey, SECP256K1};
+use holdfast_commit::encode::encode;
 use holdfast_encoding::EncodedManager;
 use holdfast_gossip::logger::TracingLogger;
 use holdfast_signer_client::RemoteKeys;
@@ -21,7 +22,6 @@ use lightning::{
         onion_payment::peel_payment_onion,
         types::ChannelId,
     },
-    util::ser::Writeable,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -66,7 +66,7 @@ impl Onward {
     pub fn inherit(&self, manager: &impl AChannelManager, channels: &[ChannelDetails], keys: &Arc<RemoteKeys>) {
         let mut states = channels.iter().flat_map(|channel| &channel.pending_inbound_htlcs).map(|htlc| &htlc.state);
         if states.any(|state| *state == Some(InboundHTLCStateDetails::AwaitingRemoteRevokeToAdd)) {
-            let bytes = manager.get_cm().encode();
+            let bytes = encode(manager.get_cm(), 0);
             for channel in EncodedManager::parse(&bytes).iter().flat_map(|manager| &manager.channels) {
                 channel.unrevoked_adds(&bytes).for_each(|htlc| _ = self.arrived(&htlc, keys));
             }

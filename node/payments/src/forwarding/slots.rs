@@ -2,12 +2,10 @@
 
 use std::collections::HashMap;
 
+use holdfast_commit::encode::encode;
 use holdfast_encoding::{EncodedManager, Slots};
 use holdfast_gossip::first_hop::close_limits::CloseLimits;
-use lightning::{
-    ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, types::ChannelId},
-    util::ser::Writeable,
-};
+use lightning::ln::{channel_state::ChannelDetails, channelmanager::AChannelManager, types::ChannelId};
 use parking_lot::Mutex;
 
 /// LDK shows the limits only in its encoding. They never change, so that is read once after each new channel.
@@ -26,7 +24,7 @@ impl KnownSlots {
         channels.retain(|channel| channel.funding_txo.is_some());
         let mut known = self.known.lock();
         if channels.iter().any(|channel| has_htlcs_or_is_ready(channel) && !known.contains_key(&channel.channel_id)) {
-            let encoded = EncodedManager::parse(&manager.encode()).into_iter().flat_map(|manager| manager.channels);
+            let encoded = EncodedManager::parse(&encode(manager, 0)).into_iter().flat_map(|manager| manager.channels);
             *known = encoded.map(|channel| (channel.id, channel.slots)).collect();
             for channel in channels.iter().filter(|channel| has_htlcs_or_is_ready(channel)) {
                 known.entry(channel.channel_id).or_default();
