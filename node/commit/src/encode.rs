@@ -5,9 +5,10 @@
 
 use lightning::{
     chain::channelmonitor::ChannelMonitor,
+    events::Event,
     io,
     sign::ecdsa::EcdsaChannelSigner,
-    util::ser::{Writeable, Writer},
+    util::ser::{MaybeReadable, Writeable, Writer},
 };
 
 /// `about` is the expected length, such as the one that the encoding had last time. Monitors need [`encode_monitor`].
@@ -21,6 +22,18 @@ pub fn encode_monitor<S: EcdsaChannelSigner>(monitor: &ChannelMonitor<S>, about:
     let mut writer = MonitorWriter { bytes: buffer(about), last_sizes: [0; 2] };
     monitor.write(&mut writer).expect("a vector takes everything");
     writer.bytes
+}
+
+/// Encodes an event that has to be stored outside the manager.
+#[inline(never)]
+pub fn encode_event(event: &Event) -> Vec<u8> {
+    encode(event, 256)
+}
+
+/// Reads what [`encode_event`] has written. Returns `None` if the bytes are damaged, or LDK does not restore such events.
+#[inline(never)]
+pub fn decode_event(mut bytes: &[u8]) -> Option<Event> {
+    Event::read(&mut bytes).ok().flatten()
 }
 
 /// Replaces the content of `bytes`, and keeps its memory.

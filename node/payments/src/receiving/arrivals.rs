@@ -9,12 +9,12 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_commit::queue::{CommitLock, CommitQueue};
-use holdfast_model::{KvKey, KvWrite};
-use lightning::{
-    events::{Event, PaymentPurpose},
-    util::ser::{MaybeReadable, Writeable},
+use holdfast_commit::{
+    encode::{decode_event, encode_event},
+    queue::{CommitLock, CommitQueue},
 };
+use holdfast_model::{KvKey, KvWrite};
+use lightning::events::{Event, PaymentPurpose};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
@@ -56,8 +56,8 @@ impl Arrivals {
     pub fn load(loaded: &HashMap<KvKey, Vec<u8>>, queue: Arc<CommitQueue>) -> Self {
         let mut waiting = HashMap::new();
         for (key, bytes) in loaded.iter().filter(|(key, _)| key.primary == NAMESPACE) {
-            match Event::read(&mut bytes.as_slice()) {
-                Ok(Some(event @ Event::PaymentClaimable { payment_hash, .. })) => {
+            match decode_event(bytes) {
+                Some(event @ Event::PaymentClaimable { payment_hash, .. }) => {
                     waiting.insert(payment_hash.0, event);
                 }
                 // No reason not to start: LDK returns the payment before its deadline.
@@ -82,7 +82,7 @@ impl Arrivals {
             *deadline = (*deadline).max(height + 1);
         }
         // Requests no commit: usually the decision comes first, and the record is never written.
-        self.queue.pending().kv.push(KvWrite::Put { key: key(hash), value: event.encode() });
+        self.queue.pending().kv.push(KvWrite::Put { key: key(hash), value: encode_event(&event) });
         lock(&self.waiting).insert(hash, event);
         self.added.notify_one();
     }

@@ -5,11 +5,12 @@ use std::{
     sync::Arc,
 };
 
-use holdfast_commit::{kv::BufferedKv, stored};
-use lightning::{
-    events::Event,
-    util::ser::{MaybeReadable, Writeable},
+use holdfast_commit::{
+    encode::{decode_event, encode_event},
+    kv::BufferedKv,
+    stored,
 };
+use lightning::events::Event;
 
 use super::Suspect;
 
@@ -60,7 +61,7 @@ impl ParkedEvents {
 
     pub fn push(&mut self, suspect: Suspect, event: &Event) {
         let number = self.suspects.last_key_value().map_or(0, |(last, _)| last + 1);
-        self.kv.put(NAMESPACE, &format!("{number} {suspect}"), event.encode());
+        self.kv.put(NAMESPACE, &format!("{number} {suspect}"), encode_event(event));
         self.note(number, suspect, Some(event));
     }
 
@@ -89,7 +90,7 @@ impl ParkedEvents {
     }
 
     fn read(&self, name: &str) -> Result<Option<Event>, stored::Damaged> {
-        stored::read(&self.kv, NAMESPACE, name, |mut bytes| Event::read(&mut bytes).ok().flatten())
+        stored::read(&self.kv, NAMESPACE, name, decode_event)
     }
 }
 
@@ -124,7 +125,7 @@ mod tests {
             parked.push(suspect.clone(), &event);
         }
         let name = format!("0 {damaged}");
-        kv.put(NAMESPACE, &name, event.encode()[..5].to_vec());
+        kv.put(NAMESPACE, &name, encode_event(&event)[..5].to_vec());
 
         let mut next = ParkedEvents::load(kv.clone());
         assert_eq!(next.take(|_| true), [(whole.clone(), event)]);
