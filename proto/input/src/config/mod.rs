@@ -143,6 +143,8 @@ pub fn variables<T: Config>() -> Vec<Variable> {
 }
 
 /// Parses the `text` of a file in `directory`, and lets `variables` override it.
+// The attribute lets a program share its library's copy of the parser.
+#[inline(never)]
 pub fn parse<T: Config>(text: &str, directory: &Path, variables: &[Variable]) -> Result<T, String> {
     let mut document = Document::new(text, variables)?;
     let mut ignored = Vec::new();
