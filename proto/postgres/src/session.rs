@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::future::poll_fn;
+use futures::future::{BoxFuture, poll_fn};
 use holdfast_ops::connect;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -86,7 +86,17 @@ pub struct Session {
 
 impl Session {
     /// Connects to one server. It must accept writes, unless a standby is good enough.
-    pub(crate) async fn connect_to(server: &PgServer, config: &PgConfig, purpose: Purpose) -> Result<Self, Failure> {
+    // Boxed, or each crate that connects would compile the login and TLS again.
+    #[inline(never)]
+    pub(crate) fn connect_to<'a>(
+        server: &'a PgServer,
+        config: &'a PgConfig,
+        purpose: Purpose,
+    ) -> BoxFuture<'a, Result<Self, Failure>> {
+        Box::pin(Self::try_addresses(server, config, purpose))
+    }
+
+    async fn try_addresses(server: &PgServer, config: &PgConfig, purpose: Purpose) -> Result<Self, Failure> {
         let login = Login::new(server, config, purpose)?;
         let attempt = |address| Self::watched(&login, config, address);
         let connected = match server.is_socket() {
