@@ -182,8 +182,10 @@ CREATE OR REPLACE FUNCTION holdfast.expires_s(invoice text) RETURNS numeric LANG
 DECLARE
     digits CONSTANT text := 'qpzry9x8gf2tvdw0s3jn54khce6mua7l';
     never CONSTANT numeric := 2::numeric ^ 64;
-    -- Five bits for each character: the time, tagged fields, and 110 characters of signature and checksum.
-    body bytea := convert_to(substring(invoice COLLATE "C" FROM '^ln(?:bc|tb|sb)[0-9a-z]*1([02-9a-z]*)$'), 'UTF8');
+    -- Five bits for each character: the time, tagged fields, and 110 characters of signature and checksum. A pattern that
+    -- captured them would take several passes over the text.
+    body bytea := CASE WHEN invoice COLLATE "C" ~ '^ln(?:bc|tb|sb)[0-9a-z]*1[02-9a-z]*$'
+        THEN convert_to(split_part(invoice COLLATE "C", '1', -1), 'UTF8') END;
     fields_end integer := length(body) - 110;
     at integer := 7;
     size integer;
