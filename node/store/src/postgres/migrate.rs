@@ -70,6 +70,7 @@ const MIGRATIONS: &[(i32, &str, &str)] = &[
     (41, "recent_withdrawals", include_str!("../../migrations/0041_recent_withdrawals.sql")),
     (42, "ledger_details", include_str!("../../migrations/0042_ledger_details.sql")),
     (43, "block_proofs", include_str!("../../migrations/0043_block_proofs.sql")),
+    (44, "uncompressed_records", include_str!("../../migrations/0044_uncompressed_records.sql")),
 ];
 
 /// Each file is a short step. A leader commits between two of them, so a new function comes before the file that calls it.
