@@ -201,53 +201,61 @@ fn effect(effect: &Effect) -> Value {
 
 fn payment(change: &PaymentChange) -> Value {
     let records = change.custom_records.iter().map(|(kind, value)| (kind.to_string(), hex::encode(value)));
-    json!({
-        "effect": "payment",
-        "payment_id": bytea(&change.payment_id),
-        "payment_hash": change.payment_hash.as_ref().map(|hash| bytea(hash)),
-        "direction": direction_name(change.direction),
-        "kind": kind_name(change.kind),
-        "status": status_name(change.status),
-        "amount_msat": change.amount_msat,
-        "fee_msat": change.fee_msat,
-        "preimage": change.preimage.as_ref().map(|preimage| bytea(preimage)),
-        "failure": change.failure.as_deref().map(text),
-        "invoice": change.invoice.as_deref().map(text),
-        "offer": change.offer.as_deref().map(text),
-        "offer_id": change.offer_id.as_ref().map(|id| bytea(id)),
-        "payer_note": change.payer_note.as_deref().map(text),
-        "label": change.label.as_deref().map(text),
-        "metadata": change.metadata.as_deref().map(bytea),
-        "cancel_height": change.cancel_height,
-        "sealed_preimage": change.sealed_preimage.as_ref().map(|sealed| bytea(sealed)),
-        "obstacle": change.obstacle.as_deref().map(text),
-        "heights": change.heights,
-        "custom_records": Some(records.collect::<BTreeMap<_, _>>()).filter(|records| !records.is_empty()),
-    })
+    let records = (!change.custom_records.is_empty()).then(|| records.collect::<Value>());
+    without_nulls([
+        ("effect", "payment".into()),
+        ("payment_id", bytea(&change.payment_id).into()),
+        ("payment_hash", change.payment_hash.as_ref().map(|hash| bytea(hash)).into()),
+        ("direction", direction_name(change.direction).into()),
+        ("kind", kind_name(change.kind).into()),
+        ("status", status_name(change.status).into()),
+        ("amount_msat", change.amount_msat.into()),
+        ("fee_msat", change.fee_msat.into()),
+        ("preimage", change.preimage.as_ref().map(|preimage| bytea(preimage)).into()),
+        ("failure", change.failure.as_deref().map(text).into()),
+        ("invoice", change.invoice.as_deref().map(text).into()),
+        ("offer", change.offer.as_deref().map(text).into()),
+        ("offer_id", change.offer_id.as_ref().map(|id| bytea(id)).into()),
+        ("payer_note", change.payer_note.as_deref().map(text).into()),
+        ("label", change.label.as_deref().map(text).into()),
+        ("metadata", change.metadata.as_deref().map(bytea).into()),
+        ("cancel_height", change.cancel_height.into()),
+        ("sealed_preimage", change.sealed_preimage.as_ref().map(|sealed| bytea(sealed)).into()),
+        ("obstacle", change.obstacle.as_deref().map(text).into()),
+        ("heights", change.heights.into()),
+        ("custom_records", records.into()),
+    ])
 }
 
 fn payment_part(part: &PaymentPart) -> Value {
     let hops = part.hops.iter().map(|hop| {
-        let mut value = json!({ "node": hex::encode(hop.node_id), "channel": hop.channel, "fee_msat": hop.fee_msat });
-        if let Some(code) = hop.failure_code {
-            value["failure_code"] = code.into();
-        }
-        value
+        without_nulls([
+            ("node", hex::encode(hop.node_id).into()),
+            ("channel", hop.channel.as_str().into()),
+            ("fee_msat", hop.fee_msat.into()),
+            ("failure_code", hop.failure_code.into()),
+        ])
     });
-    json!({
-        "effect": "payment-part",
-        "part_id": bytea(&part.part_id),
-        "payment_id": bytea(&part.payment_id),
-        "direction": direction_name(part.direction),
-        "outcome": if part.failure.is_none() { "succeeded" } else { "failed" },
-        "channel": part.channel,
-        "hops": hops.collect::<Vec<Value>>(),
-        "amount_msat": part.amount_msat,
-        "fee_msat": part.fee_msat,
-        "held_ms": part.held_ms,
-        "failure": part.failure.as_deref().map(text),
-        "failed_channel": part.failed_channel,
-    })
+    let outcome = if part.failure.is_none() { "succeeded" } else { "failed" };
+    without_nulls([
+        ("effect", "payment-part".into()),
+        ("part_id", bytea(&part.part_id).into()),
+        ("payment_id", bytea(&part.payment_id).into()),
+        ("direction", direction_name(part.direction).into()),
+        ("outcome", outcome.into()),
+        ("channel", part.channel.as_deref().into()),
+        ("hops", hops.collect::<Value>()),
+        ("amount_msat", part.amount_msat.into()),
+        ("fee_msat", part.fee_msat.into()),
+        ("held_ms", part.held_ms.into()),
+        ("failure", part.failure.as_deref().map(text).into()),
+        ("failed_channel", part.failed_channel.as_deref().into()),
+    ])
+}
+
+/// Builds an object of the fields that have a value. Postgres reads a missing field as null, and need not parse it.
+fn without_nulls<const N: usize>(fields: [(&str, Value); N]) -> Value {
+    fields.into_iter().filter(|(_, value)| !value.is_null()).collect()
 }
 
 fn receipt(receipt: &Receipt) -> Value {
@@ -380,6 +388,24 @@ mod tests {
             ..Batch::default()
         };
         assert_eq!(Rows::of(&batch).unwrap().kv_values, [Some(&[2u8][..])]);
+    }
+
+    #[test]
+    fn a_payment_has_only_the_fields_that_change() {
+        let change = PaymentChange::new([1; 32], Direction::Inbound, PaymentKind::Keysend, PaymentStatus::Pending);
+        let custom_records = vec![(7, vec![255])];
+        let change = PaymentChange { fee_msat: Some(0), heights: Some([100, 140]), custom_records, ..change };
+        let expected = json!({
+            "effect": "payment",
+            "payment_id": bytea(&[1; 32]),
+            "direction": "inbound",
+            "kind": "keysend",
+            "status": "pending",
+            "fee_msat": 0,
+            "heights": [100, 140],
+            "custom_records": { "7": "ff" },
+        });
+        assert_eq!(payment(&change), expected);
     }
 
     #[test]
