@@ -30,7 +30,7 @@ use std::{
 
 use bitcoin::{Transaction, Txid, consensus};
 use holdfast_model::{Batch, CommitError, Effect, KvKey, KvWrite, Snapshot, Store};
-use holdfast_ops::progress;
+use holdfast_ops::{progress, tick};
 use holdfast_signer_client::{Ask, Steps};
 use lightning::{
     chain::{
@@ -265,8 +265,12 @@ impl<M: Machine + 'static> Committer<M> {
         let mut began = Instant::now();
         let mut interval = Interval::new(interval, began);
         let mut channels_wait_until = began;
+        let mut is_idle = false;
         loop {
-            let _ = progress::patiently(tokio::time::timeout(MAX_PAUSE, self.queue.woken())).await;
+            // Only an idle loop shares its wake-up. On a busy node, an early tick would cost an extra commit.
+            let now = tokio::time::Instant::now();
+            let latest = if is_idle { tick::after(now, MAX_PAUSE) } else { now + MAX_PAUSE };
+            let is_woken = progress::patiently(tokio::time::timeout_at(latest, self.queue.woken())).await.is_ok();
             self.queue.linger(began.into()).await;
             self.queue.until_awaited(channels_wait_until.into()).await;
             began = Instant::now();
@@ -274,6 +278,7 @@ impl<M: Machine + 'static> Committer<M> {
             let mut taken = self.take_and_encode();
             let snapshots = mem::take(&mut taken.snapshots);
             let next = began + pace(taken.changes, began.elapsed());
+            is_idle = !is_woken && taken.batch.is_empty();
             if !taken.batch.is_empty() {
                 channels_wait_until = interval.after_commit(began);
                 let due_rows = self.queue.written_rows.take_due(&taken.batch.effects);
