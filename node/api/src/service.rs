@@ -25,7 +25,6 @@ use tokio::{
 };
 use tokio_stream::StreamExt;
 use tonic::{Request, Status};
-use tonic_health::server::health_reporter;
 use tracing::{Instrument, Span};
 
 use crate::operators::Operators;
@@ -50,8 +49,7 @@ pub async fn serve(
 ) -> Result<(), tonic::transport::Error> {
     let operators = backend.operators();
     let (stopping, watched) = watch::channel(());
-    let (reporter, health) = health_reporter();
-    tokio::spawn(serving::report(backend.clone(), reporter, watched.clone()));
+    let health = serving::health(backend.clone(), watched.clone());
     let service = Service {
         backend,
         metrics: metrics.clone(),

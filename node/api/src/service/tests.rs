@@ -137,14 +137,12 @@ async fn only_the_leader_reports_the_service_leader_as_serving() {
         let mut health = HealthClient::new(fixture.channel(Role::Operator, "o").await);
         for (service, status) in [("leader", leader), ("", replica)] {
             let check = || HealthCheckRequest { service: service.into() };
-            let reported = async {
-                while !health.check(check()).await.is_ok_and(|answer| answer.into_inner().status() == status) {
-                    tokio::time::sleep(Duration::from_millis(5)).await;
-                }
-            };
-            let reported = tokio::time::timeout(Duration::from_secs(20), reported).await;
-            assert!(reported.is_ok(), "{service:?} is never {status:?}");
+            assert_eq!(health.check(check()).await.unwrap().into_inner().status(), status, "{service:?}");
+            let mut watching = health.watch(check()).await.unwrap().into_inner();
+            assert_eq!(watching.message().await.unwrap().unwrap().status(), status, "{service:?}");
         }
+        let unknown = health.check(HealthCheckRequest { service: "standby".into() }).await;
+        assert_eq!(unknown.unwrap_err().code(), Code::NotFound);
     }
 }
 
