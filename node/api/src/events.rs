@@ -37,8 +37,9 @@ pub trait EventSource: Send + Sync + 'static {
     /// Changes when the log has an event that must not wait for [`LOOK`].
     fn urgent(&self) -> &watch::Sender<()>;
 
-    /// Waits until it is time to ask for the newest event again. A source that knows when the log changes can wait for that.
-    async fn next_look(&self) {
+    /// Waits until it is time for a stream at `cursor` to ask for the newest event again. A source that knows when the log
+    /// changes can wait for that.
+    async fn next_look(&self, _cursor: u64) {
         sleep(LOOK).await;
     }
 }
@@ -217,7 +218,7 @@ impl Watcher {
                 tokio::select! {
                     biased;
                     _ = urgent.changed() => break,
-                    () = self.source.next_look() => {}
+                    () = self.source.next_look(cursor) => {}
                 }
                 if self.source.newest().await? > cursor {
                     break;

@@ -26,7 +26,7 @@ use tokio::{
     time::{Instant, sleep, timeout_at},
 };
 
-/// A leader stops polling this long after its last write. It then looks only this often, to notice the events of a newer leader.
+/// A leader that has written nothing looks only this often, to notice the events of a newer leader.
 const QUIET: Duration = Duration::from_secs(1);
 
 /// Reads the log on the primary, so that every replica knows the cursors of the others.
@@ -34,10 +34,18 @@ pub struct Feed {
     reader: PgReader,
     /// Has its own connection, because its commits may wait for a standby.
     pruner: PgReader,
-    newest: Mutex<Option<(Instant, u64)>>,
+    newest: Mutex<Option<Newest>>,
     urgent: watch::Sender<()>,
     deposits: watch::Sender<()>,
     last_write: LastWrite,
+}
+
+/// The last answer to the question for the newest event.
+#[derive(Clone, Copy)]
+struct Newest {
+    sequence: u64,
+    asked: Instant,
+    answered: Instant,
 }
 
 impl Feed {
@@ -65,9 +73,7 @@ impl Feed {
 
     /// Runs statements that may add events outside a commit of the node, and then has the streams look for those.
     pub async fn adding_events<T>(&self, statements: impl Future<Output = T>) -> T {
-        let result = statements.await;
-        self.last_write.note();
-        result
+        self.last_write.note_after(statements).await
     }
 
     /// The result changes whenever this replica has committed the success of a Lightning payment to us.
@@ -103,11 +109,12 @@ impl EventSource for Feed {
         // Locked during the query, so that all streams share one.
         let mut newest = self.newest.lock().await;
         match *newest {
-            Some((at, newest)) if at.elapsed() < LOOK => Ok(newest),
+            Some(newest) if newest.answered.elapsed() < LOOK => Ok(newest.sequence),
             _ => {
-                let span = self.reader.event_span().await?;
-                *newest = Some((Instant::now(), span.newest));
-                Ok(span.newest)
+                let asked = Instant::now();
+                let sequence = self.reader.event_span().await?.newest;
+                *newest = Some(Newest { sequence, asked, answered: Instant::now() });
+                Ok(sequence)
             }
         }
     }
@@ -122,8 +129,9 @@ impl EventSource for Feed {
         &self.urgent
     }
 
-    async fn next_look(&self) {
-        self.last_write.next_look().await;
+    async fn next_look(&self, cursor: u64) {
+        let newest = *self.newest.lock().await;
+        self.last_write.next_look(cursor, newest).await;
     }
 }
 
@@ -144,10 +152,25 @@ impl LastWrite {
         self.0.send_modify(|at| *at = at.map(|_| Instant::now()));
     }
 
-    /// Polling goes on for a while after a write, because the first look may get an answer from before it.
-    async fn next_look(&self) {
+    /// Notes a write even if the caller gives up, because the statements may have committed by then.
+    async fn note_after<T>(&self, statements: impl Future<Output = T>) -> T {
+        struct NoteOnDrop<'a>(&'a LastWrite);
+
+        impl Drop for NoteOnDrop<'_> {
+            fn drop(&mut self) {
+                self.0.note();
+            }
+        }
+
+        let _note = NoteOnDrop(self);
+        statements.await
+    }
+
+    /// A stream polls until a question that began after the last write has shown no event beyond its `cursor`.
+    async fn next_look(&self, cursor: u64, newest: Option<Newest>) {
         let mut last_write = self.0.subscribe();
-        let is_quiet = last_write.borrow().is_some_and(|at| at.elapsed() >= QUIET);
+        let written = *last_write.borrow();
+        let is_quiet = written.zip(newest).is_some_and(|(at, newest)| at < newest.asked && newest.sequence <= cursor);
         if is_quiet {
             // All streams wait for the same tick, so they share one query.
             let _ = timeout_at(tick::after(Instant::now(), QUIET), last_write.changed()).await;
@@ -338,13 +361,21 @@ impl<'a> Fields<'a> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt;
+
     use super::*;
 
-    /// How many times a stream looks for events in ten seconds.
-    async fn looks(last_write: &LastWrite) -> u32 {
+    /// The answer to a question that begins a moment from now.
+    async fn answer(sequence: u64) -> Option<Newest> {
+        sleep(Duration::from_millis(1)).await;
+        Some(Newest { sequence, asked: Instant::now(), answered: Instant::now() })
+    }
+
+    /// How many times a stream at cursor 7 looks for events in ten seconds, if it always gets this answer.
+    async fn looks(last_write: &LastWrite, newest: Option<Newest>) -> u32 {
         let end = Instant::now() + Duration::from_secs(10);
         let mut count = 0;
-        while timeout_at(end, last_write.next_look()).await.is_ok() {
+        while timeout_at(end, last_write.next_look(7, newest)).await.is_ok() {
             count += 1;
         }
         count
@@ -354,15 +385,27 @@ mod tests {
     async fn an_idle_leader_looks_for_events_when_it_has_written_and_a_standby_keeps_polling() {
         let last_write = LastWrite::default();
         last_write.note();
-        assert!(looks(&last_write).await >= 95, "a standby");
+        assert!(looks(&last_write, answer(7).await).await >= 95, "a standby");
         last_write.begin_leading();
-        sleep(QUIET).await;
-        assert!((9..=11).contains(&looks(&last_write).await), "an idle leader");
+        assert!(looks(&last_write, None).await >= 95, "before the first answer");
+        assert!(looks(&last_write, answer(8).await).await >= 95, "another stream has found an event");
+        let current = answer(7).await;
+        assert!((9..=11).contains(&looks(&last_write, current).await), "an idle leader");
 
         let began = Instant::now();
-        tokio::join!(biased; last_write.next_look(), async { last_write.note() });
+        tokio::join!(biased; last_write.next_look(7, current), async { last_write.note() });
         assert_eq!(began.elapsed(), Duration::ZERO, "a write ends the wait");
+        assert!(looks(&last_write, current).await >= 95, "the answer is from before the write");
         last_write.stop_leading();
-        assert!(looks(&last_write).await >= 95, "after a handover");
+        assert!(looks(&last_write, answer(7).await).await >= 95, "after a handover");
+    }
+
+    #[test]
+    fn statements_that_their_caller_has_given_up_count_as_a_write() {
+        let last_write = LastWrite::default();
+        last_write.begin_leading();
+        let streams = last_write.0.subscribe();
+        assert!(last_write.note_after(std::future::pending::<()>()).now_or_never().is_none());
+        assert!(streams.has_changed().unwrap());
     }
 }
