@@ -67,7 +67,7 @@ use holdfast_store::{
 use holdfast_wallet::Destinations;
 use parking_lot::{Mutex, RwLock};
 use tokio::{
-    sync::{mpsc, oneshot, watch},
+    sync::{Notify, mpsc, oneshot, watch},
     time::timeout,
 };
 
@@ -115,6 +115,8 @@ pub struct Replica {
     /// The node id that the signer reports. It never changes.
     node_id: Mutex<Option<[u8; 33]>>,
     health: Mutex<Health>,
+    /// Notified whenever Postgres shows the session of another replica's process.
+    other_session_seen: Notify,
     trends: Mutex<doctor::Trends>,
     history_check: Arc<doctor::HistoryCheck>,
     /// How many losses of the guard's records operators had accepted before this replica took over. A leader compares
@@ -200,6 +202,7 @@ impl Replica {
             metrics: OnceLock::new(),
             node_id: Mutex::default(),
             health: Mutex::default(),
+            other_session_seen: Notify::new(),
             trends: Mutex::default(),
             history_check: Arc::default(),
             accepted_losses: AtomicU64::default(),

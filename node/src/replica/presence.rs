@@ -2,6 +2,9 @@
 //!
 //! A process counts as alive once this one has seen its beat change. So neither a frozen process counts, nor the session
 //! that a crashed one has left in Postgres.
+//!
+//! To exchange beats, Postgres has to list all its locks twice. So a process that is alone beats only often enough to see
+//! itself, until [the check of Postgres](super::warm) finds another session.
 
 use std::{
     collections::BTreeMap,
@@ -11,13 +14,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_store::postgres::{Presence, PresenceRow};
 use tokio::time::sleep;
 
 use super::{Replica, own_address};
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two beats of a process that is alone.
+const LONE_BEAT_INTERVAL: Duration = Duration::from_secs(5);
 /// A process whose beat has not changed for this long is gone.
 const SILENCE: Duration = Duration::from_secs(10);
 
@@ -36,8 +41,10 @@ impl Replica {
             let has_failed_rehearsal = self.health.lock().failed_rehearsal.is_some();
             let own = Presence { name: self.name.clone(), process, beat, address, settings, has_failed_rehearsal };
             // Another loop reports an outage of Postgres.
+            let mut may_rest = false;
             if let Ok(rows) = self.reader.exchange_presence(&own).await {
                 self.health.lock().processes.note(&own, rows, Instant::now());
+                may_rest = self.is_alone();
             }
             if self.node().is_some()
                 && let Some(standby) = self.failed_standby()
@@ -45,7 +52,22 @@ impl Replica {
             {
                 tracing::warn!(%standby, "a standby could not take over: do not stop this leader");
             }
-            sleep(BEAT_INTERVAL).await;
+            if may_rest {
+                tokio::select! {
+                    () = tick::next(LONE_BEAT_INTERVAL) => {}
+                    () = self.other_session_seen.notified() => {}
+                }
+            } else {
+                tick::next(BEAT_INTERVAL).await;
+            }
+        }
+    }
+
+    /// Notes whether Postgres has just shown the session of another replica's process. Call this every second.
+    pub(super) fn note_sessions(&self, has_others: bool) {
+        self.health.lock().processes.note_sessions(has_others, Instant::now());
+        if has_others {
+            self.other_session_seen.notify_one();
         }
     }
 
@@ -72,6 +94,8 @@ pub(super) struct Processes {
     own: Option<ProcessId>,
     /// Each process, and when its beat has last changed.
     seen: BTreeMap<ProcessId, (PresenceRow, Option<Instant>)>,
+    /// When Postgres has last shown that ours is the only session, unless it has shown another since.
+    only_session_at: Option<Instant>,
 }
 
 /// The copy of a running machine has the same random number as its original, but another address.
@@ -94,9 +118,13 @@ impl Processes {
         }
     }
 
+    fn note_sessions(&mut self, has_others: bool, now: Instant) {
+        self.only_session_at = (!has_others).then_some(now);
+    }
+
     fn is_alone(&self, now: Instant) -> bool {
-        let last_beat = self.own.and_then(|own| self.seen.get(&own)?.1);
-        self.seen.len() == 1 && last_beat.is_some_and(|at| now < at + 2 * BEAT_INTERVAL)
+        let is_only_session = self.only_session_at.is_some_and(|at| now < at + 2 * BEAT_INTERVAL);
+        is_only_session && self.seen.len() == 1 && self.live(now).is_some()
     }
 
     fn live(&self, now: Instant) -> Option<Live> {
@@ -154,6 +182,7 @@ pub(super) mod tests {
         let now = Instant::now();
         assert!(!processes.is_alone(now));
         let mut own = row('a', 1);
+        processes.note_sessions(false, now);
         for (beat, twin, is_alone) in
             [(0, None, false), (1, None, true), (2, Some(row('a', 2)), false), (3, None, true)]
         {
@@ -162,6 +191,23 @@ pub(super) mod tests {
             assert_eq!(processes.is_alone(now), is_alone, "at beat {beat}");
         }
         assert!(!processes.is_alone(now + 2 * BEAT_INTERVAL), "Postgres no longer answers");
+
+        let before_next_beat = now + LONE_BEAT_INTERVAL;
+        for has_others in [false, true] {
+            processes.note_sessions(has_others, before_next_beat);
+            assert_eq!(processes.is_alone(before_next_beat), !has_others);
+        }
+    }
+
+    #[tokio::test(flavor = "multi_thread")]
+    async fn p10_the_session_of_a_twin_counts_as_another() {
+        let server = Server::quick().await;
+        let [ours, twins] = [(); 2].map(|()| PgReader::new(server.config()));
+        for _ in 0..2 {
+            assert!(!ours.activity("a").await.unwrap().has_other_sessions);
+        }
+        twins.activity("a").await.unwrap();
+        assert!(ours.activity("a").await.unwrap().has_other_sessions);
     }
 
     #[tokio::test(flavor = "multi_thread")]

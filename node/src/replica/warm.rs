@@ -132,6 +132,9 @@ impl Replica {
                 Ok(_) => self.reader.activity(&self.name).await.ok(),
                 Err(_) => None,
             };
+            if let Some(activity) = &activity {
+                self.note_sessions(activity.has_other_sessions);
+            }
             let departed = match activity {
                 Some(_) => self.reader.departures().await.unwrap_or_default(),
                 None => Vec::new(),

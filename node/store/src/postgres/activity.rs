@@ -18,14 +18,18 @@ const NAME_BYTES: usize = 63 - PREFIX.len();
 /// The channel on which a replica that stops sends its name.
 const DEPARTURES: &str = "holdfast_departures";
 
-/// Each replica runs this every second, so it is one statement.
+/// Each replica runs this every second, so it is one statement. Listing the locks is expensive, and Postgres does that only
+/// if there is another replica, or a session of the leader that is not known to be idle.
 ///
 /// A frozen replica keeps its session, but falls silent. Postgres may hide that from another role.
 const ACTIVITY: &str = "WITH sessions AS (SELECT * FROM pg_stat_activity WHERE datname = current_database()),
         locks AS (SELECT * FROM pg_locks)
     SELECT set_config('application_name', $1::text || $2::text, false),
-        EXISTS (SELECT FROM locks JOIN sessions USING (pid)
-            WHERE locktype = 'relation' AND NOT granted AND application_name = $3) AS leader_waits,
+        CASE WHEN EXISTS (SELECT FROM sessions WHERE application_name = $3 AND state IS DISTINCT FROM 'idle')
+            THEN EXISTS (SELECT FROM locks JOIN sessions USING (pid)
+                WHERE locktype = 'relation' AND NOT granted AND application_name = $3)
+            ELSE false END AS leader_waits,
+        EXISTS (SELECT FROM sessions WHERE starts_with(application_name, $1) AND pid <> pg_backend_pid()) AS has_others,
         COALESCE(array_agg(substr(application_name, length($1) + 1)), '{}') AS names,
         COALESCE(array_agg(EXISTS (SELECT FROM locks WHERE locks.pid = sessions.pid
             AND locktype = 'advisory' AND objsubid = 2 AND classid::bigint = $4::int + 1)), '{}') AS can_take_over
@@ -39,6 +43,8 @@ pub struct Activity {
     /// Whether a query of the leader waits for a table that another session has locked. Payments then reach no commit.
     pub leader_waits_for_table: bool,
     pub other_replicas: Vec<ReplicaRow>,
+    /// Whether any other session has a replica's name. Unlike `other_replicas`, this counts silent sessions and our own name.
+    pub has_other_sessions: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +76,7 @@ impl PgReader {
             let rows = names.into_iter().zip(row.try_get::<_, Vec<bool>>("can_take_over")?);
             Ok(Activity {
                 leader_waits_for_table: row.try_get("leader_waits")?,
+                has_other_sessions: row.try_get("has_others")?,
                 other_replicas: rows.map(|(name, can_take_over)| ReplicaRow { name, can_take_over }).collect(),
             })
         };
