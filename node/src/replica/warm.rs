@@ -113,19 +113,21 @@ impl Replica {
             self.health.lock().asking_since = Some(Instant::now());
             // Before the first leader, the second question fails.
             let (checked, risk_took) = timed(self.note_risk(&mut risk)).await;
-            if let Ok(is_at_risk) = checked {
+            if let Ok(Safety { is_at_risk, .. }) = checked {
                 at_risk.set(is_at_risk.into());
             }
             let postgres = match &checked {
                 Ok(_) => timed(self.reader.leadership(0)).await,
                 Err(error) => (Err(error.clone()), None),
             };
+            // The questions so far may each have needed a second round trip, to be prepared. This one never does.
+            let seems_slow = slowness(&[risk_took, postgres.1]).is_some();
             let (commits_wait, standbys_took) = match checked {
-                Ok(_) => {
+                Ok(Safety { waits_for_standby, .. }) if waits_for_standby || seems_slow => {
                     let (misses, took) = timed(self.reader.misses_standbys()).await;
                     (misses.is_ok_and(|misses| misses), took)
                 }
-                Err(_) => (false, None),
+                _ => (false, None),
             };
             let slow = slowness(&[risk_took, postgres.1, standbys_took]);
             let activity = match checked {
@@ -174,8 +176,8 @@ impl Replica {
         }
     }
 
-    /// Asks the primary why it could lose a commit, and logs each change. Returns whether an alert is due.
-    async fn note_risk(&self, risk: &mut Option<String>) -> Result<bool, ReadError> {
+    /// Asks the primary why it could lose a commit, and logs each change.
+    async fn note_risk(&self, risk: &mut Option<String>) -> Result<Safety, ReadError> {
         let (config, durability) = (&self.config.postgres, self.reader.durability().await?);
         let now = durability.lack(config.copies.unwrap_or_default(), config.table);
         match (&now, config.copies) {
@@ -187,8 +189,16 @@ impl Replica {
         *risk = now;
         // With several servers, "one" lets payments go on while the standby is down, but that is no normal state.
         let expects_standby = config.copies == Some(Copies::One) && config.servers.len() > 1;
-        Ok(risk.is_some() || expects_standby && durability.lack(Copies::Standby, config.table).is_some())
+        let is_at_risk = risk.is_some() || expects_standby && durability.lack(Copies::Standby, config.table).is_some();
+        Ok(Safety { is_at_risk, waits_for_standby: durability.waits_for_standby() })
     }
+}
+
+/// How the primary keeps its commits.
+struct Safety {
+    /// Whether an alert is due.
+    is_at_risk: bool,
+    waits_for_standby: bool,
 }
 
 /// Names the fault if every question of a round was answered, and each too late. One late answer proves nothing, because

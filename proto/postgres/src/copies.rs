@@ -40,6 +40,11 @@ impl Durability {
         Ok(Self { fsync: row.try_get(0)?, has_standby: row.try_get(1)? })
     }
 
+    /// Whether the server's commits wait for a synchronous standby.
+    pub fn waits_for_standby(self) -> bool {
+        self.has_standby
+    }
+
     /// Why the server keeps less than `copies`, with the remedy. `table` is the name of the configuration's table.
     pub fn lack(self, copies: Copies, table: &str) -> Option<String> {
         if !self.fsync {

@@ -8,11 +8,11 @@ use std::time::Duration;
 
 use holdfast_postgres::{Failure, PgConfig, Purpose, Session, answered, committed};
 use tokio::runtime::Runtime;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OnceCell, mpsc, oneshot, watch};
 use tokio::task::AbortHandle;
 use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
-use tokio_postgres::Client;
 use tokio_postgres::types::Json;
+use tokio_postgres::{Client, Statement};
 
 use super::sessions;
 use super::takeover::STEP;
@@ -35,6 +35,7 @@ const RETRY: Duration = Duration::from_millis(200);
 const BEATS_PER_PROBE: u64 = 8;
 /// This is more than a jumbo frame holds.
 const PROBE_BYTES: usize = 9000;
+const NEWEST_TERM: &str = "SELECT term FROM holdfast.leadership";
 
 pub(super) enum Request {
     RecordPhases { phases: BTreeMap<String, u64>, reply: oneshot::Sender<Result<(), String>> },
@@ -111,6 +112,8 @@ pub(super) async fn keep(
     let mut beat = interval(BEAT);
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut held = Some(session);
+    // A prepared statement belongs to its session.
+    let mut statement = OnceCell::new();
     for round in 1u64.. {
         let Some(session) = &held else {
             tokio::select! {
@@ -125,6 +128,7 @@ pub(super) async fn keep(
                     Ok(Regained::Lock(session)) => {
                         tracing::info!(term, "the leader has its lock again");
                         held = Some(session);
+                        statement = OnceCell::new();
                     }
                     Ok(Regained::Lost(why)) => return give_up(&lost, why),
                     Ok(Regained::NotYet) | Err(Failure::Away(_)) => sleep(RETRY).await,
@@ -150,7 +154,7 @@ pub(super) async fn keep(
                 }
                 None => return,
             },
-            _ = beat.tick() => match timeout(PATIENCE, heartbeat(&session.client, round)).await {
+            _ = beat.tick() => match timeout(PATIENCE, heartbeat(&session.client, &statement, round)).await {
                 Ok(Ok(newest)) => if let Some(why) = judge(term, newest) {
                     return give_up(&lost, why);
                 },
@@ -183,7 +187,8 @@ enum Regained {
 async fn regain(config: &PgConfig, term: u64) -> Result<Regained, Failure> {
     let session = Session::connect(config, purpose::LOCK).await?;
     let client = &session.client;
-    if let Some(why) = judge(term, newest_term(client).await?) {
+    let newest = from_bigint(client.query_typed_one(NEWEST_TERM, &[]).await?.try_get(0)?);
+    if let Some(why) = judge(term, newest) {
         return Ok(Regained::Lost(why));
     }
     probe_path(client).await?;
@@ -198,11 +203,13 @@ async fn regain(config: &PgConfig, term: u64) -> Result<Regained, Failure> {
     })
 }
 
-async fn heartbeat(client: &Client, round: u64) -> Result<u64, Failure> {
+/// Returns the newest term.
+async fn heartbeat(client: &Client, statement: &OnceCell<Statement>, round: u64) -> Result<u64, Failure> {
     if round.is_multiple_of(BEATS_PER_PROBE) {
         probe_path(client).await?;
     }
-    newest_term(client).await
+    let statement = statement.get_or_try_init(|| client.prepare(NEWEST_TERM)).await?;
+    Ok(from_bigint(client.query_one(statement, &[]).await?.try_get(0)?))
 }
 
 /// Sends packets of full size in both directions. A path with a wrong MTU carries heartbeats, but no commit. There, this
@@ -213,11 +220,6 @@ pub(super) async fn probe_path(client: &Client) -> Result<(), Failure> {
         Failure::Away(why) => Failure::Away(format!("{why}; if only large requests fail, check the network's MTU")),
         wrong => wrong,
     })
-}
-
-async fn newest_term(client: &Client) -> Result<u64, Failure> {
-    let row = client.query_typed_one("SELECT term FROM holdfast.leadership", &[]).await?;
-    Ok(from_bigint(row.try_get(0)?))
 }
 
 async fn record_phases(client: &Client, term: u64, phases: &BTreeMap<String, u64>) -> Result<(), Failure> {

@@ -51,7 +51,7 @@ impl PgFollower {
             "SELECT concat_ws(' ', {SERVER}, xmin, (SELECT max(stored_at) FROM holdfast.caches)), term, sequence
             FROM holdfast.last_batch"
         );
-        let row = session.client.query_one(&newest, &[]).await?;
+        let row = session.client.query_typed_one(&newest, &[]).await?;
         saw_batch(&self.config, row.try_get(1)?, row.try_get(2)?);
         let newest = Some(row.try_get(0)?);
         let mut changes = None;

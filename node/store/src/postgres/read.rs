@@ -205,12 +205,12 @@ impl PgReader {
     /// The id and network of the node that the database belongs to; none before the first replica led.
     pub async fn node(&self) -> Result<Option<([u8; 33], String)>, ReadError> {
         let there =
-            self.rows("SELECT to_regclass('holdfast.node') IS NOT NULL", &[], |row| Ok(row.try_get(0)?)).await?;
+            self.lookup("SELECT to_regclass('holdfast.node') IS NOT NULL", &[], |row| Ok(row.try_get(0)?)).await?;
         if there.first() != Some(&true) {
             return Ok(None);
         }
         let whose = |row: &Row| Ok((array(row.try_get(0)?)?, row.try_get(1)?));
-        Ok(self.rows("SELECT node_id, network FROM holdfast.node", &[], whose).await?.pop())
+        Ok(self.lookup("SELECT node_id, network FROM holdfast.node", &[], whose).await?.pop())
     }
 
     /// The newest term, the leader, and the last `history` takeovers.
@@ -279,7 +279,7 @@ impl PgReader {
     /// How the primary keeps its commits. Fails if only standbys answer. If this reader had turned to a standby, its next
     /// query goes to the primary again.
     pub async fn durability(&self) -> Result<Durability, ReadError> {
-        if let Some(durability) = self.rows_typed(Durability::QUERY, &[], Durability::of).await?.pop() {
+        if let Some(durability) = self.lookup(Durability::QUERY, &[], Durability::of).await?.pop() {
             return Ok(durability);
         }
         // On a connection of its own, so that the search for a primary holds up no other query.
@@ -290,8 +290,10 @@ impl PgReader {
     }
 
     /// Whether commits wait for a standby, and none is connected. Only the primary knows.
+    ///
+    /// The statement is not prepared, so that each call measures exactly one round trip.
     pub async fn misses_standbys(&self) -> Result<bool, ReadError> {
-        // This runs every second. The view `pg_stat_replication` would add two joins to plan, and a copy of all sessions.
+        // This may run every second. The view `pg_stat_replication` would add two joins to plan, and a copy of all sessions.
         let sql = "SELECT WHERE current_setting('synchronous_standby_names') <> '' AND NOT pg_is_in_recovery()
             AND NOT EXISTS (SELECT FROM pg_stat_get_wal_senders())";
         Ok(!self.rows_typed(sql, &[], |_| Ok(())).await?.is_empty())

@@ -62,6 +62,8 @@ async fn frequent_queries_are_not_planned_each_time() {
         reader.show_reach(Reach { chain: Some(7), ..Reach::default() }).await.unwrap();
         reader.candidates().await.unwrap();
         reader.leadership(0).await.unwrap();
+        reader.durability().await.unwrap();
+        reader.node().await.unwrap();
         reader.records("revoked-tokens").await.unwrap();
     }
     let plans = server.log().matches("PLANNER STATISTICS").count();
