@@ -9,7 +9,7 @@ use std::{
 use holdfast_api::{BitcoindPart, Part};
 use holdfast_chain::{BlockCache, HeaderCache, Position, Status, explain};
 use holdfast_model::ReadError;
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use tokio::time::{sleep, timeout};
 
 use super::{Replica, away};
@@ -134,8 +134,9 @@ impl Replica {
 
     async fn log_bitcoinds(&self) {
         let (all, mut each) = (Outage::default(), HashMap::<String, Outage>::new());
+        // The first answers take a moment.
+        sleep(PACE).await;
         loop {
-            sleep(PACE).await;
             let status = self.bitcoind.status();
             let away = self.bitcoind_part(&status).away;
             away::tell(&all, "bitcoind", away.as_deref());
@@ -148,6 +149,7 @@ impl Replica {
                     _ => {}
                 }
             }
+            tick::next(PACE).await;
         }
     }
 }

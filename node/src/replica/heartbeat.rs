@@ -15,8 +15,7 @@ use holdfast_ops::tick;
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{Fatal, Grpc, OneSigner, Transport, v1};
 use holdfast_store::postgres::PgStore;
-use parking_lot::Mutex;
-use tokio::{task::spawn_blocking, time::sleep};
+use tokio::{sync::watch, task::spawn_blocking, time::sleep};
 
 use super::{AbortOnDrop, RETRY, Replica, end};
 
@@ -28,26 +27,29 @@ pub(super) struct Heartbeat {
     /// Set when the store is open.
     pub(super) store: OnceLock<Arc<PgStore>>,
     /// The newest mark, or nothing if there is none yet.
-    mark: Mutex<Vec<u8>>,
+    mark: watch::Sender<Vec<u8>>,
     /// Set when the node is loaded.
     pub(super) node: OnceLock<Arc<LightningNode>>,
 }
 
 impl Heartbeat {
     pub(super) fn new(term: u64) -> Self {
-        Self { term, store: OnceLock::new(), mark: Mutex::default(), node: OnceLock::new() }
+        Self { term, store: OnceLock::new(), mark: watch::Sender::default(), node: OnceLock::new() }
     }
 
     /// Of two marks, the newer one is greater.
     pub(super) fn keep(&self, mark: &[u8]) {
-        let mut newest = self.mark.lock();
-        if *mark > **newest {
-            *newest = mark.to_vec();
-        }
+        self.mark.send_if_modified(|newest| {
+            let is_newer = mark > newest.as_slice();
+            if is_newer {
+                *newest = mark.to_vec();
+            }
+            is_newer
+        });
     }
 
     fn mark(&self) -> Vec<u8> {
-        self.mark.lock().clone()
+        self.mark.borrow().clone()
     }
 
     fn request(&self, progress: Option<v1::Progress>) -> v1::KeepTermRequest {
@@ -75,10 +77,11 @@ impl Replica {
         let keep = |signer: OneSigner| {
             let heartbeat = heartbeat.clone();
             let beating = self.aside.spawn(async move {
+                sleep(PACE).await;
                 loop {
-                    sleep(PACE).await;
                     // Harmless: while a signer is unavailable, no candidate can ask it either.
                     let _ = heartbeat.beat(&signer).await;
+                    tick::next(PACE).await;
                 }
             });
             AbortOnDrop(beating.abort_handle())
@@ -101,14 +104,11 @@ impl Replica {
 
 /// Keeps new marks in the node's database. An idle node has none.
 pub(super) async fn keep_marks(node: Arc<LightningNode>, heartbeat: Arc<Heartbeat>) {
-    let mut kept = heartbeat.mark();
-    loop {
-        tick::next(PACE).await;
-        let mark = heartbeat.mark();
-        if mark != kept {
-            node.keep_mark(mark.clone());
-            kept = mark;
-        }
+    let mut marks = heartbeat.mark.subscribe();
+    // Never fails, because `heartbeat` has the sender.
+    while marks.changed().await.is_ok() {
+        let mark = marks.borrow_and_update().clone();
+        node.keep_mark(mark);
     }
 }
 

@@ -32,7 +32,7 @@ impl Replica {
                     Ok(()) | Err(_) => {}
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tick::next(POLL_INTERVAL).await;
         }
     }
 

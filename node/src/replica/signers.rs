@@ -7,11 +7,11 @@ use std::{
 
 use futures::{StreamExt, future::join_all, stream::FuturesUnordered};
 use holdfast_api::{Custody, Part, SignerLimits};
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::error::Error;
 use holdfast_signer_client::{OneSigner, v1};
 use holdfast_store::leader::KnownLeader;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use super::{Replica, away, doctor::leaderless, end, members};
 
@@ -72,7 +72,7 @@ impl Replica {
                     );
                 }
             }
-            sleep(PACE).await;
+            tick::next(PACE).await;
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use holdfast_ops::tick;
 use holdfast_proto::{
     identity::Role,
     node::v1::{self, node_client::NodeClient},
@@ -51,7 +52,8 @@ async fn until_only_twins_answer<F: Future<Output = bool>>(can_hand_over: impl F
     let mut needed = PROBES;
     let mut in_a_row = 0;
     while in_a_row < needed {
-        sleep(if in_a_row == 0 { POLL_INTERVAL } else { PROBE_INTERVAL }).await;
+        let pause = if in_a_row == 0 { tick::next(POLL_INTERVAL) } else { sleep(PROBE_INTERVAL) };
+        pause.await;
         if !can_hand_over() {
             in_a_row = 0;
         } else if probe().await {

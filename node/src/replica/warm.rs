@@ -8,7 +8,7 @@ use std::{
 
 use holdfast_api::{Custody, Member, Part};
 use holdfast_model::ReadError;
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::{
     node::v1::{Finding, Rehearsal},
     signer::v1::Limit,
@@ -172,7 +172,7 @@ impl Replica {
                     Err(error) => Some(away::postgres(error)),
                 };
             }
-            tokio::time::sleep(WARM).await;
+            tick::next(WARM).await;
         }
     }
 

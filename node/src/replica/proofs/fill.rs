@@ -11,7 +11,7 @@ use std::{
 
 use holdfast_leader::LightningNode;
 use holdfast_model::{TransactionPlace, TransactionRange};
-use holdfast_ops::outage::Outage;
+use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::error::Error;
 use holdfast_store::postgres::MinedAt;
 use holdfast_wallet::HistoryVersion;
@@ -42,8 +42,9 @@ impl Proofs {
     pub(super) async fn keep_filled(&self, node: &LightningNode) {
         let outage = Outage::default();
         let mut progress = Progress::default();
+        // The first round reads the whole history, which must not slow the takeover.
+        sleep(POLL_INTERVAL).await;
         loop {
-            sleep(POLL_INTERVAL).await;
             match self.fill(node, &mut progress).await {
                 Ok(()) => _ = outage.over(),
                 Err(error) if outage.failed() => {
@@ -51,6 +52,7 @@ impl Proofs {
                 }
                 Err(_) => {}
             }
+            tick::next(POLL_INTERVAL).await;
         }
     }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bitcoin::{BlockHash, consensus};
 use holdfast_chain::Bitcoind;
 use holdfast_leader::LightningNode;
+use holdfast_ops::tick;
 use holdfast_proto::{
     error::Error,
     node::{count, v1},
@@ -12,7 +13,7 @@ use holdfast_proto::{
 use tokio::{
     sync::{Notify, watch},
     task::{block_in_place, spawn_blocking},
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 
 /// How long a gateway's question waits for the signers.
@@ -66,7 +67,7 @@ impl Tip {
                 pause = LONGEST_RETRY.min(2 * pause);
                 sleep(SHORTEST_RETRY).await;
             }
-            let _ = timeout(pause, self.wanted.notified()).await;
+            let _ = timeout_at(tick::after(Instant::now(), pause), self.wanted.notified()).await;
         }
     }
 }
