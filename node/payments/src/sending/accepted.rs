@@ -5,7 +5,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::{Arc, OnceLock},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -23,10 +23,7 @@ use holdfast_proto::{
     node::{Word, default_max_fee_msat, v1::FailureReason},
 };
 use holdfast_requests::{
-    calls::{
-        backlog::{BacklogPermit, Lane},
-        outcomes::Outcomes,
-    },
+    calls::outcomes::Outcomes,
     clock::{since_epoch, unix_now},
     gateways::Gateways,
     metrics::NodeMetrics,
@@ -37,259 +34,24 @@ use lightning::{
     types::payment::PaymentHash,
 };
 use parking_lot::{Mutex, MutexGuard};
-use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
 use super::{
     budget::{Budget, DEFAULT_RETRY_FOR},
     ended::EndedPayments,
+    entry::Entry,
     job::{Job, Transfer},
-    parts::Part,
     probe_results,
-    state::{self, LONGEST_PAUSE, OLDEST, State, Wait},
+    record::{Record, Stage, stored_refusal},
+    state::{self, Wait},
 };
 
 const NAMESPACE: &str = "accepted-payments";
 /// Builds with schema 21 left payments here that waited for their caller to repeat them.
 const WITHOUT_REQUEST: &str = "put-off-payments";
 const KEYLESS_FAILURE: (&str, &str) = ("signer", "keyless-failure");
-/// How long a payee has for its invoice if an outage has used up the payment's time.
-const LEAST_WAIT: Duration = Duration::from_secs(1);
 const NO_INVOICE: &str = "the payee sent no invoice in time: it may be offline, or a node on the way has dropped onion \
                           messages. Pay again with fewer offers at once, or ask for a BOLT 11 invoice";
-
-/// All that a leader needs to bring a payment to its end.
-#[derive(Clone, Serialize, Deserialize)]
-pub struct Record {
-    pub job: Job,
-    pub stage: Stage,
-    pub amount_msat: u64,
-    pub budget: Budget,
-    /// The part of the fee limit that neither its cap nor its token's budget has set aside, because no route has needed it.
-    /// Otherwise, a payee could fill both by holding tiny payments with large fee limits.
-    #[serde(default)]
-    pub spare_msat: u64,
-    /// When the budget's timeout began, since the Unix epoch.
-    pub since: Duration,
-    pub key: Option<String>,
-    /// The token of the gateway's client.
-    pub token: Option<String>,
-    #[serde(default)]
-    pub parts: Vec<Part>,
-    /// LDK's id for its probes. They all have one hash, so that they take no more of the signers' bound than a payment.
-    pub probe: Option<[u8; 32]>,
-    /// If it is set, no further part leaves, and the payment fails for this reason when the last one is back.
-    pub failure: Option<String>,
-    /// The [refusal](stored_refusal) that ends it, kept until LDK reports the failure.
-    #[serde(default)]
-    pub refusal: Option<String>,
-    /// What the pathfinder knows about it, in hex.
-    #[serde(default)]
-    pub progress: String,
-    /// Whether commits that the database has lost may have paid it. Only the signers or an operator can then fail it.
-    #[serde(default)]
-    pub may_be_paid: bool,
-    /// Tells it from other attempts with its id in the signers' journal. Records of version 0.5 have 0.
-    #[serde(default)]
-    pub attempt: u64,
-    /// The fingerprint of the request under its key, in hex.
-    #[serde(default)]
-    pub request: String,
-    /// The hash of the BOLT 12 invoice that it has got in lost commits.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lost_hash: Option<[u8; 32]>,
-}
-
-impl Record {
-    pub fn new(job: Job, stage: Stage, amount_msat: u64, budget: Budget) -> Self {
-        let (since, parts, progress) = (since_epoch(), Vec::new(), String::new());
-        Self {
-            job,
-            stage,
-            amount_msat,
-            budget,
-            spare_msat: 0,
-            since,
-            key: None,
-            token: None,
-            parts,
-            probe: None,
-            failure: None,
-            refusal: None,
-            progress,
-            may_be_paid: false,
-            attempt: u64::try_from(since.as_nanos()).unwrap_or(u64::MAX),
-            request: String::new(),
-            lost_hash: None,
-        }
-    }
-
-    /// The payment of an offer or a refund has no hash before its invoice.
-    pub(super) fn hash(&self, id: [u8; 32]) -> Option<[u8; 32]> {
-        self.lost_hash.or(match &self.job {
-            Job::Send(transfer) => Some(transfer.hash),
-            Job::Routed(_) => Some(id),
-            Job::RequestInvoice { .. } | Job::AwaitInvoice => None,
-        })
-    }
-
-    /// The amount and the fee of its parts.
-    pub fn in_flight_msat(&self) -> (u64, u64) {
-        let paths = || self.parts.iter().map(|part| &part.path);
-        (paths().map(Path::final_value_msat).sum(), paths().map(Path::fee_msat).sum())
-    }
-
-    pub fn verdict(&self) -> Option<FailureReason> {
-        self.failure.as_deref().map(|word| FailureReason::from_word(word).unwrap_or(FailureReason::Other))
-    }
-
-    pub fn age(&self) -> Duration {
-        since_epoch().saturating_sub(self.since)
-    }
-
-    pub(crate) fn time_left(&self) -> Duration {
-        self.budget.timeout.saturating_sub(self.age())
-    }
-}
-
-#[derive(Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Stage {
-    /// Has the order of the first call, in hex. The signers see no other.
-    Unapproved {
-        order: String,
-    },
-    Approved,
-    /// LDK has had it at least once, or a probe for it has failed.
-    Begun,
-}
-
-/// A record, and what only this leader knows about it.
-#[derive(Clone)]
-pub struct Entry {
-    pub record: Record,
-    /// When to take the next step. `None` while LDK has it, or the call that brought it.
-    due: Option<Instant>,
-    /// Whether it is from an earlier leader, and the driver has not adopted it yet.
-    is_inherited: bool,
-    /// The probes that wait for the signers' approval.
-    probes: Vec<Path>,
-    /// The lower `spare_msat` that a dear route needs, while it waits for the signers' approval.
-    next_spare_msat: Option<u64>,
-    /// Whether its last search has found no route.
-    lacks_route: bool,
-    /// The commit that accepts it.
-    commit: u64,
-    /// Held until the first round.
-    permit: Option<Arc<BacklogPermit>>,
-    pub(super) arrived: Arrived,
-}
-
-/// Gets the paths of a payment with its preimage. Their rows follow only when the HTLCs have gone, a round trip later.
-pub(super) type Arrived = Arc<OnceLock<Vec<Path>>>;
-
-impl Entry {
-    pub fn new(record: Record) -> Self {
-        Self {
-            record,
-            due: None,
-            is_inherited: false,
-            probes: Vec::new(),
-            next_spare_msat: None,
-            lacks_route: false,
-            commit: 0,
-            permit: None,
-            arrived: Arrived::default(),
-        }
-    }
-
-    pub(super) fn with_permit(self, permit: Arc<BacklogPermit>) -> Self {
-        Self { permit: Some(permit), ..self }
-    }
-
-    pub(super) fn with_due(self, due: Option<Instant>) -> Self {
-        Self { due, ..self }
-    }
-
-    pub(super) fn due_now(self) -> Self {
-        self.with_due(Some(Instant::now()))
-    }
-
-    pub(super) fn state(&self) -> State {
-        State::of(&self.record, self.is_inherited, &self.probes)
-    }
-
-    /// Whether it still waits for the same step as this earlier copy.
-    pub(super) fn is_due_like(&self, earlier: &Self) -> bool {
-        self.due.is_some() && self.due == earlier.due
-    }
-
-    pub(super) fn lacks_route(&self) -> bool {
-        self.lacks_route
-    }
-
-    pub(super) fn note_search(&mut self, has_route: bool) {
-        self.lacks_route = !has_route;
-    }
-
-    pub(super) fn take_probes(&mut self) -> Vec<Path> {
-        std::mem::take(&mut self.probes)
-    }
-
-    pub(super) fn take_next_spare_msat(&mut self) -> Option<u64> {
-        self.next_spare_msat.take()
-    }
-
-    pub(super) fn needs_signers(&self) -> bool {
-        !self.probes.is_empty() || self.next_spare_msat.is_some()
-    }
-
-    /// Moves its permit, if it has one. Returns false if that lane is full.
-    pub(super) fn move_to(&mut self, lane: &Lane) -> bool {
-        self.permit.as_mut().is_none_or(|permit| lane.take_over(permit))
-    }
-
-    /// Schedules its next step. Before a long wait, it releases its permit, so that other payments can start.
-    pub(super) fn wait_for(&mut self, wait: Wait) {
-        let pause = match wait {
-            Wait::Pause(pause) | Wait::FullChannel(pause) => Some(pause),
-            Wait::Ldk => {
-                self.record.stage = Stage::Begun;
-                self.permit = None;
-                // LDK would wait for an offer's invoice by a clock of its own.
-                matches!(self.record.job, Job::RequestInvoice { .. }).then(|| self.record.time_left().max(LEAST_WAIT))
-            }
-            Wait::Approvers => {
-                if self.record.age() < OLDEST {
-                    self.record.since = since_epoch();
-                }
-                self.permit = None;
-                Some(LONGEST_PAUSE)
-            }
-            Wait::Network => {
-                self.permit = None;
-                Some(LONGEST_PAUSE)
-            }
-            Wait::ProbeApproval(probes) => {
-                self.probes = probes;
-                Some(Duration::ZERO)
-            }
-            Wait::Grant { fee_msat } => {
-                let needed_msat = fee_msat.saturating_add(self.record.in_flight_msat().1);
-                self.next_spare_msat = Some(self.record.budget.max_fee_msat.saturating_sub(needed_msat));
-                Some(Duration::ZERO)
-            }
-        };
-        self.due = pause.map(|pause| Instant::now() + pause);
-    }
-
-    /// Notes that it is given up, and fails when LDK reports its last part.
-    pub(super) fn abandoned(&mut self, reason: FailureReason) {
-        self.record.stage = Stage::Begun;
-        self.record.failure = Some(reason.word());
-        self.due = None;
-    }
-}
 
 #[derive(Debug, thiserror::Error)]
 #[error("the record of payment `{0}` does not parse")]
@@ -318,7 +80,7 @@ impl Accepted {
         for name in self.kv.names(NAMESPACE) {
             let record = self.kv.get(NAMESPACE, &name).and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
             let (id, record) = <[u8; 32]>::from_hex(&name).ok().zip(record).ok_or(RecordError(name))?;
-            let mut entry = Entry { is_inherited: true, ..Entry::new(record) }.due_now();
+            let mut entry = Entry::inherited(record);
             entry.record.parts.retain(|part| in_ldk.contains(&part.ldk_id));
             if let Job::Send(transfer) = &entry.record.job {
                 let paths = entry.record.parts.iter().map(|part| part.path.clone()).collect();
@@ -342,8 +104,8 @@ impl Accepted {
 
     /// Lets the driver continue an inherited payment, or drops the record of one that has ended.
     pub(super) fn adopt(&self, locked: &CommitLock<'_>, id: [u8; 32], is_open: bool) {
-        match self.get(&id).filter(|entry| entry.is_inherited) {
-            Some(entry) if is_open => self.put(locked, id, Entry { is_inherited: false, ..entry }),
+        match self.get(&id).filter(Entry::is_inherited) {
+            Some(entry) if is_open => self.put(locked, id, entry.adopted()),
             Some(_) => drop(self.forget(locked, &id)),
             None => {}
         }
@@ -351,12 +113,12 @@ impl Accepted {
 
     /// Stores a payment that the next commit accepts.
     pub(super) fn put_new(&self, locked: &CommitLock<'_>, id: [u8; 32], entry: Entry) {
-        self.put(locked, id, Entry { commit: self.queue.next_commit(), ..entry });
+        self.put(locked, id, entry.with_commit(self.queue.next_commit()));
     }
 
     /// Whether the commit that accepts this payment is not durable yet.
     pub fn is_staged(&self, id: &[u8; 32]) -> bool {
-        self.get(id).is_some_and(|entry| entry.commit > self.queue.commits())
+        self.get(id).is_some_and(|entry| entry.commit() > self.queue.commits())
     }
 
     pub fn get(&self, id: &[u8; 32]) -> Option<Entry> {
@@ -371,7 +133,7 @@ impl Accepted {
         if self.kv.get(NAMESPACE, &name).as_ref() != Some(&bytes) {
             self.kv.stage(NAMESPACE, &name, bytes);
         }
-        let is_scheduled = entry.due.is_some();
+        let is_scheduled = entry.due().is_some();
         self.entries().insert(id, entry);
         if is_scheduled {
             self.scheduled.notify_one();
@@ -392,7 +154,7 @@ impl Accepted {
 
     /// Waits until a payment needs a step, now or later. Most need none after the first.
     pub(super) async fn any_scheduled(&self) {
-        let any = || self.entries().values().any(|entry| entry.is_inherited || entry.due.is_some());
+        let any = || self.entries().values().any(|entry| entry.is_inherited() || entry.due().is_some());
         while !any() {
             self.scheduled.notified().await;
         }
@@ -401,7 +163,7 @@ impl Accepted {
     /// The payments that need a step, oldest first.
     pub fn due(&self, now: Instant) -> Vec<[u8; 32]> {
         let entries = self.entries();
-        let due = entries.iter().filter(|(_, entry)| entry.is_inherited || entry.due.is_some_and(|due| due <= now));
+        let due = entries.iter().filter(|(_, entry)| entry.is_inherited() || entry.due().is_some_and(|due| due <= now));
         let mut due: Vec<_> = due.map(|(id, entry)| (entry.record.since, *id)).collect();
         due.sort_unstable();
         due.into_iter().map(|(_, id)| id).collect()
@@ -439,8 +201,9 @@ impl Accepted {
         let job = Job::Send(Transfer::new(hash, &RecipientOnionFields::spontaneous_empty(), route));
         let (stage, amount_msat) = (Stage::Approved, route.final_value_msat);
         let entry = match self.get(&id) {
-            Some(entry) => {
-                Entry { record: Record { job, stage, amount_msat, since: since_epoch(), ..entry.record }, ..entry }
+            Some(mut entry) => {
+                entry.record = Record { job, stage, amount_msat, since: since_epoch(), ..entry.record };
+                entry
             }
             // Version 0.3 has asked for the invoice.
             None => {
@@ -618,7 +381,7 @@ impl Accepted {
             let hash = if let Job::Send(transfer) = &entry.record.job { transfer.hash } else { id };
             entry.record.may_be_paid |= !open.contains(&hash);
             if entry.record.may_be_paid {
-                entry.due = Some(Instant::now());
+                entry = entry.due_now();
             }
             entry.record.since = Duration::ZERO;
             self.put(locked, id, entry);
@@ -643,10 +406,4 @@ fn id_of(payment: &RecentPaymentDetails) -> [u8; 32] {
         | Fulfilled { payment_id, .. }
         | Abandoned { payment_id, .. } => payment_id.0,
     }
-}
-
-/// A refusal as the obstacle of a row: a JSON string, where the router's obstacles are objects.
-pub(crate) fn stored_refusal(error: &Error) -> Option<String> {
-    matches!(error, Error::Refused { .. } | Error::Misuse { .. })
-        .then(|| serde_json::Value::String(error.to_string()).to_string())
 }

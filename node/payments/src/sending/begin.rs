@@ -33,9 +33,11 @@ use tokio::sync::OwnedMutexGuard;
 
 use super::{
     Sending,
-    accepted::{Entry, Record, Stage, reservation, stored_refusal},
+    accepted::reservation,
     budget::Budget,
+    entry::Entry,
     job::Job,
+    record::{Record, Stage, stored_refusal},
 };
 use crate::records::{arrived_part, payment_message};
 

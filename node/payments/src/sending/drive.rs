@@ -24,10 +24,11 @@ use tokio::{
 
 use super::{
     Sending,
-    accepted::{Entry, Record, Stage, stored_refusal},
+    entry::Entry,
     job::{Job, NotSent, damaged, payable},
     notes,
     probe_results::{payment_hash, secret},
+    record::{Record, Stage, stored_refusal},
     state::{self, Facts, LONGEST_PAUSE, Next, OLDEST, POLL_INTERVAL, Peers, State, Wait, pause},
 };
 

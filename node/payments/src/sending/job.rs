@@ -19,9 +19,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     Sending,
-    accepted::Record,
     budget::NO_RETRY,
     parts::{Part, further_id},
+    record::Record,
     routed::Share,
     routing::RouteLimits,
 };

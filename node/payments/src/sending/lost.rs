@@ -30,9 +30,10 @@ use tokio::{
 
 use super::{
     Sending,
-    accepted::{Entry, Record, Stage},
     claims::Searched,
+    entry::Entry,
     job::{Job, damaged},
+    record::{Record, Stage},
 };
 
 /// How often to ask about a payment that the signers have not decided.

@@ -37,11 +37,12 @@ use tokio::{task::block_in_place, time::timeout};
 
 use super::{
     Sending,
-    accepted::{Entry, Record, Stage},
     begin::Outgoing,
     budget::Budget,
+    entry::Entry,
     job::{Job, Transfer},
     lost::is_short,
+    record::{Record, Stage},
 };
 
 /// How long the answer to an internal payment waits for its note. It must not depend on the signers.

@@ -26,9 +26,10 @@ use tokio::task::block_in_place;
 
 use super::{
     Sending,
-    accepted::{Accepted, Record, Stage, reservation},
+    accepted::{Accepted, reservation},
     job::{Job, Transfer, damaged},
     parts::Part,
+    record::{Record, Stage},
     state::{self, GUARD_PAUSE, POLL_INTERVAL, Peers, ShareNext, State},
     unused_orders::Payee,
 };

@@ -28,11 +28,12 @@ use lightning::{
 
 use super::{
     Sending,
-    accepted::{Entry, Record, Stage},
     begin::{Outgoing, Stored, ordered_before},
     budget::Budget,
+    entry::Entry,
     job::{Job, Transfer, damaged},
     parts::{Part, further_id},
+    record::{Record, Stage},
     routed::{Share, parameters},
     routing::with_records,
 };

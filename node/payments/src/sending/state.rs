@@ -42,8 +42,8 @@ use holdfast_routing::Time;
 use lightning::{ln::channelmanager::PaymentId, routing::router::Path};
 
 use super::{
-    accepted::{Record, Stage},
     job::{Job, NotSent},
+    record::{Record, Stage},
 };
 use crate::forwarding::forwards::YOUTH;
 

@@ -23,8 +23,9 @@ use tokio::{
 
 use super::{
     Sending,
-    accepted::{Accepted, Record, Stage},
+    accepted::Accepted,
     job::{Job, damaged},
+    record::{Record, Stage},
 };
 
 const NAMESPACE: &str = "unused-orders";

@@ -15,9 +15,10 @@ use holdfast_hub::ChannelMessage;
 use holdfast_payments::{
     records::payment_message,
     sending::{
-        accepted::{Entry, Record, Stage},
         budget::Budget,
+        entry::Entry,
         job::Job,
+        record::{Record, Stage},
     },
 };
 use holdfast_proto::node::v1::FailureReason;

@@ -8,7 +8,7 @@ use lightning::{
 };
 
 use super::{
-    super::{accepted::Entry, budget::Budget, job::Transfer, parts::Part, routed::parameters},
+    super::{budget::Budget, entry::Entry, job::Transfer, parts::Part, routed::parameters},
     *,
 };
 
