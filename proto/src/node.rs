@@ -16,6 +16,14 @@ pub mod v1 {
     tonic::include_proto!("holdfast.node.v1");
 }
 
+impl v1::PayInvoiceRequest {
+    /// Whether the payer names one of the node's channels or peers. If the invoice is the node's own, that makes the payment
+    /// a rebalance. Otherwise, such an invoice is paid internally.
+    pub fn is_directed(&self) -> bool {
+        self.route.as_ref().is_some_and(|route| !route.first_channel_ids.is_empty() || !route.last_node_id.is_empty())
+    }
+}
+
 /// The compiled contract, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/node.bin"));
 

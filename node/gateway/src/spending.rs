@@ -7,7 +7,10 @@
 
 use std::sync::Arc;
 
-use bitcoin::hashes::{Hash, sha256};
+use bitcoin::{
+    hashes::{Hash, sha256},
+    secp256k1::PublicKey,
+};
 use holdfast_client::{
     Error,
     orders::{self, Bill, What, payee::Payee, terms},
@@ -29,20 +32,24 @@ use crate::{
 
 /// Each function completes a request with its key and its order, and returns the most that it can cost, in msat.
 impl Call {
-    /// If you have parsed `request.invoice` already, pass its bill, so that its signature is not verified again.
+    /// If you have parsed `request.invoice` already, pass its bill and its payee, so that its signature is not verified again.
     pub async fn authorise_invoice(
         &self,
         request: &mut v1::PayInvoiceRequest,
-        parsed: Option<Bill>,
+        parsed: Option<(Bill, PublicKey)>,
     ) -> Result<u64, Status> {
         let text = request.details.as_ref().map_or(&request.invoice, |details| &details.payment_hash).clone();
-        let bill = match (&request.details, parsed) {
+        let (bill, payee) = match (&request.details, parsed) {
             (Some(_), _) => {
-                Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?
+                (Bill::parse(&text).ok_or_else(|| misuse("details.payment_hash", "must be 64 hex digits"))?, None)
             }
-            (None, Some(bill)) => bill,
+            (None, Some((bill, payee))) => (bill, Some(payee)),
             (None, None) => {
-                text.parse().and_then(|payee| Bill::of_invoice(&payee)).map_err(|why| misuse("invoice", why))?
+                let read = text.parse().and_then(|payee: Payee| Bill::with_invoice(&payee));
+                let (bill, invoice) = read.map_err(|why| misuse("invoice", why))?;
+                // Many invoices do not name their payee, and recovering it costs as much as verifying them.
+                let may_stay = request.allow_internal || request.allow_internal_with_receipt;
+                (bill, may_stay.then(|| invoice.get_payee_pub_key()))
             }
         };
         // The node would refuse it too, but only after the order exists.
@@ -53,7 +60,8 @@ impl Call {
         if self.gateway.receiving.as_ref().is_some_and(|it| it.needs_receipts()) {
             request.allow_internal_with_receipt |= std::mem::take(&mut request.allow_internal);
         }
-        let internal = request.allow_internal_with_receipt && self.stays_here(request);
+        let is_ours = self.gateway.receiving.as_ref().is_some_and(|it| payee == Some(it.pins.node_id()));
+        let internal = request.allow_internal_with_receipt && is_ours && !request.is_directed();
         let (what, msat) = order_for(bill, request.amount_msat, if internal { Some(0) } else { request.max_fee_msat })?;
         self.give_key(OwnedKind::Spend, &mut request.idempotency_key)?;
         let terms = terms::Order { internal, ..terms::payment(what, &text) };
@@ -61,14 +69,6 @@ impl Call {
         let key = if internal { &text } else { &request.idempotency_key };
         self.sign_terms(terms::once(key, terms), &mut request.order).await?;
         Ok(msat)
-    }
-
-    /// Whether it pays an invoice of the pinned node, and names no route through which to rebalance.
-    fn stays_here(&self, request: &v1::PayInvoiceRequest) -> bool {
-        let is_circle = |route: &v1::RouteLimits| !route.first_channel_ids.is_empty() || !route.last_node_id.is_empty();
-        let payee = request.invoice.parse::<Payee>().ok().and_then(|it| Some(it.bolt11().ok()?.0.get_payee_pub_key()));
-        let is_ours = self.gateway.receiving.as_ref().is_some_and(|it| payee == Some(it.pins.node_id()));
-        is_ours && !request.route.as_ref().is_some_and(is_circle)
     }
 
     pub async fn authorise_offer(&self, request: &mut v1::PayOfferRequest) -> Result<u64, Status> {

@@ -5,7 +5,10 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use bitcoin::hashes::{Hash, sha256};
+use bitcoin::{
+    hashes::{Hash, sha256},
+    secp256k1::PublicKey,
+};
 use holdfast_client::{
     orders::Bill,
     v1::{self, PaymentStatus},
@@ -19,7 +22,7 @@ use super::{
     errors::refuse,
     imported::Listed,
     invoices,
-    payments::{add_routes, find, of_earlier_node, outcome, payment},
+    payments::{add_routes, find, needs_routes, of_earlier_node, outcome, payment},
     proto::{lnrpc, routerrpc},
 };
 use crate::{
@@ -41,10 +44,12 @@ const LEAST_CAP_MSAT: i64 = 50_000;
 /// A payment in the node's terms.
 struct Order {
     request: Request,
-    /// The bill of the request's BOLT 11 invoice, until the request is authorised.
-    bill: Option<Bill>,
+    /// The bill and the payee of the request's BOLT 11 invoice, until the request is authorised.
+    bill: Option<(Bill, PublicKey)>,
     hash: String,
     payee: String,
+    /// Whether the payee is the node itself.
+    is_own: bool,
     has_expired: bool,
 }
 
@@ -86,8 +91,7 @@ pub async fn send(call: Call, request: routerrpc::SendPaymentRequest, answers: A
     }
     match outcome {
         Ok(mut ended) => {
-            // An internal payment never gets a route.
-            if !order.is_internal(&call).await {
+            if order.awaits_routes(&ended) {
                 add_routes(&call, &mut ended).await;
             }
             answers.send(&payment(&ended, Some(&order.payee))).await;
@@ -199,7 +203,8 @@ impl Order {
         let (Request::Invoice(v1::PayInvoiceRequest { route, .. })
         | Request::Keysend(v1::SendKeysendRequest { route, .. })) = &mut order.request;
         route.get_or_insert_default().first_channel_ids = first_channels(call, &outgoing_chan_ids).await?;
-        if !allow_self_payment && order.payee == hex::encode(call.gateway.node.node_id().await?) {
+        order.is_own = order.payee == hex::encode(call.gateway.node.node_id().await?);
+        if order.is_own && !allow_self_payment {
             return wrong("self-payments not allowed");
         }
         Ok(order)
@@ -221,8 +226,15 @@ impl Order {
             (Some(_), Some(_)) => return wrong("amount must not be specified when paying a non-zero amount invoice"),
         };
         request.max_fee_msat = Some(fee_limit(call, amount_msat, fee_limit_msat));
-        let (hash, payee) = (invoice.payment_hash().to_string(), invoice.get_payee_pub_key().to_string());
-        Ok(Self { request: Request::Invoice(request), bill: Some(bill), hash, payee, has_expired })
+        let payee = invoice.get_payee_pub_key();
+        Ok(Self {
+            request: Request::Invoice(request),
+            bill: Some((bill, payee)),
+            hash: invoice.payment_hash().to_string(),
+            payee: payee.to_string(),
+            is_own: false,
+            has_expired,
+        })
     }
 
     fn without_invoice(
@@ -237,6 +249,7 @@ impl Order {
                 bill: None,
                 hash,
                 payee,
+                is_own: false,
                 has_expired: false,
             });
         };
@@ -255,21 +268,17 @@ impl Order {
             final_cltv_delta: details.final_cltv_delta,
             ..Default::default()
         };
-        Ok(Self { request: Request::Keysend(request), bill: None, hash, payee, has_expired: false })
+        Ok(Self { request: Request::Keysend(request), bill: None, hash, payee, is_own: false, has_expired: false })
     }
 
     async fn earlier(&self, call: &Call) -> Option<Status> {
         duplicate(call, &self.hash, find(call, self.hash.clone(), v1::PaymentDirection::Outbound).await).await
     }
 
-    /// Whether it pays an invoice of ours without a channel. Naming a channel or a peer makes that a rebalance.
-    async fn is_internal(&self, call: &Call) -> bool {
-        let Request::Invoice(request) = &self.request else { return false };
-        let is_directed =
-            |route: &v1::RouteLimits| !route.first_channel_ids.is_empty() || !route.last_node_id.is_empty();
-        request.allow_internal
-            && !request.route.as_ref().is_some_and(is_directed)
-            && call.polled_info().await.is_ok_and(|info| info.node_id == self.payee)
+    /// Whether the last answer must wait for the routes of the payment. An internal one never gets any.
+    fn awaits_routes(&self, ended: &v1::Payment) -> bool {
+        let is_internal = self.is_own && matches!(&self.request, Request::Invoice(request) if !request.is_directed());
+        !is_internal && needs_routes(ended)
     }
 
     /// Begins the payment, or asks for its outcome: the key is always the same.
@@ -324,4 +333,49 @@ pub async fn first_channels(call: &Call, chan_ids: &[u64]) -> Result<Vec<String>
 
 pub fn records(records: HashMap<u64, Vec<u8>>) -> BTreeMap<String, String> {
     records.into_iter().map(|(kind, value)| (kind.to_string(), hex::encode(value))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn order(is_own: bool, request: v1::PayInvoiceRequest) -> Order {
+        let request = Request::Invoice(request);
+        Order { request, bill: None, hash: String::new(), payee: String::new(), is_own, has_expired: false }
+    }
+
+    fn paid(fee_msat: i64, parts_msat: &[i64]) -> v1::Payment {
+        let part = |msat: &i64| v1::PaymentPart { succeeded: true, amount_msat: *msat, ..Default::default() };
+        v1::Payment {
+            status: PaymentStatus::Succeeded.into(),
+            amount_msat: Some(5000),
+            fee_msat: Some(fee_msat),
+            parts: parts_msat.iter().map(part).collect(),
+            ..Default::default()
+        }
+    }
+
+    #[test]
+    fn a_free_payment_that_comes_with_its_routes_is_answered_at_once() {
+        let order = order(false, v1::PayInvoiceRequest::default());
+        assert!(!order.awaits_routes(&paid(0, &[2000, 3000])));
+        assert!(order.awaits_routes(&paid(0, &[2000])));
+        assert!(order.awaits_routes(&paid(0, &[])), "a leader of version 0.9 sends no routes");
+        assert!(order.awaits_routes(&paid(1, &[5000])), "it may have failed attempts");
+    }
+
+    #[test]
+    fn an_internal_payment_is_answered_at_once_and_a_rebalance_with_its_route() {
+        let plain = v1::PayInvoiceRequest { allow_internal: true, ..Default::default() };
+        let with_receipt = v1::PayInvoiceRequest { allow_internal_with_receipt: true, ..Default::default() };
+        for request in [plain, with_receipt] {
+            let awaits_routes = |route: v1::RouteLimits| {
+                let request = v1::PayInvoiceRequest { route: Some(route), ..request.clone() };
+                order(true, request).awaits_routes(&paid(0, &[]))
+            };
+            assert!(!awaits_routes(v1::RouteLimits { max_parts: Some(1), ..Default::default() }));
+            assert!(awaits_routes(v1::RouteLimits { first_channel_ids: vec!["07".repeat(32)], ..Default::default() }));
+            assert!(awaits_routes(v1::RouteLimits { last_node_id: "02".repeat(33), ..Default::default() }));
+        }
+    }
 }

@@ -44,19 +44,17 @@ pub async fn outcome(call: &Call, payment_id: String) -> Result<Option<v1::Payme
     }
 }
 
+/// Whether a payment that has just ended needs [`add_routes`].
+pub fn needs_routes(ended: &v1::Payment) -> bool {
+    // A read would add only failed attempts, which a payment without a fee seldom has: its payee is nearly always a peer.
+    ended.fee_msat != Some(0) || !has_routes(ended)
+}
+
 /// Adds the routes to a payment that has just ended. The node records a route only when its HTLC has gone, a round trip
 /// after the preimage, so this waits for it. The outcome must not depend on that: after an error or a timeout, it gives up.
 pub async fn add_routes(call: &Call, ended: &mut v1::Payment) {
     const FIRST_PAUSE: Duration = Duration::from_millis(5);
     const LONGEST_PAUSE: Duration = Duration::from_millis(50);
-    let has_routes = |payment: &v1::Payment| {
-        let arrived_msat: i64 = payment.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
-        payment.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= payment.amount_msat
-    };
-    // A read would add only failed attempts, which a payment without a fee seldom has: its payee is nearly always a peer.
-    if ended.fee_msat == Some(0) && has_routes(ended) {
-        return;
-    }
     let read = async {
         let mut pause = FIRST_PAUSE;
         while let Ok(Some(whole)) = find(call, ended.payment_id.clone(), Outbound).await {
@@ -69,6 +67,11 @@ pub async fn add_routes(call: &Call, ended: &mut v1::Payment) {
         }
     };
     let _ = timeout(10 * POLL, read).await;
+}
+
+fn has_routes(payment: &v1::Payment) -> bool {
+    let arrived_msat: i64 = payment.parts.iter().filter(|part| part.succeeded).map(|part| part.amount_msat).sum();
+    payment.status() != PaymentStatus::Succeeded || Some(arrived_msat) >= payment.amount_msat
 }
 
 /// The payment that an event is about, as it was then, if it has this direction.
@@ -101,7 +104,10 @@ pub async fn track(call: Call, request: routerrpc::TrackPaymentRequest, answers:
     let mut was_pending = false;
     loop {
         let mut own = outcome(&call, hash.clone()).await?;
-        if was_pending && let Some(paid) = own.as_mut().filter(|own| own.status() == PaymentStatus::Succeeded) {
+        if was_pending
+            && let Some(paid) = own.as_mut().filter(|own| own.status() == PaymentStatus::Succeeded)
+            && needs_routes(paid)
+        {
             add_routes(&call, paid).await;
         }
         let earlier = of_earlier_node(&call, &hash, own.as_ref()).await?;

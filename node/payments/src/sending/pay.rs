@@ -110,8 +110,9 @@ impl Sending {
             Some(details) => Bill::of_details(&request, details)?,
             None => Bill::of_invoice(&request, self.network)?,
         };
-        let (limits, is_ours) = (RouteLimits::parse(request.route.clone())?, payee == self.manager.get_our_node_id());
-        let is_circle = is_ours && limits.is_directed();
+        RouteLimits::parse(request.route.clone())?;
+        let is_ours = payee == self.manager.get_our_node_id();
+        let is_circle = is_ours && request.is_directed();
         if is_ours && !is_circle && !request.allow_internal && !request.allow_internal_with_receipt {
             let why = "is this node's own: to settle it without moving money, set `allow_internal` (--allow-internal)";
             return Err(Error::misuse("invoice", why));

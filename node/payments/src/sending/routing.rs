@@ -39,11 +39,6 @@ impl RouteLimits {
         })
     }
 
-    /// Whether the payer has named one of our channels or peers.
-    pub fn is_directed(&self) -> bool {
-        !self.first.is_empty() || self.last.is_some()
-    }
-
     /// Limits a payment to another node. `channels` lists ours.
     pub fn apply(
         &self,
