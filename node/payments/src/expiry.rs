@@ -10,7 +10,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_commit::{kv::BufferedKv, queue::CommitLock, stored};
 use holdfast_model::{Direction, PaymentRow, PaymentStatus, ReadError, Reader};
-use lightning_invoice::{Bolt11Invoice, DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
+use lightning_invoice::{DEFAULT_EXPIRY_TIME, ExpiryTime, SignedRawBolt11Invoice};
 use parking_lot::{Mutex, MutexGuard};
 
 const NAMESPACE: &str = "invoice-expiry";
@@ -118,8 +118,8 @@ impl Expiry {
         Self { kv, state: Mutex::new(State { expired, ..State::default() }) }
     }
 
-    pub fn created(&self, _: &CommitLock<'_>, invoice: &Bolt11Invoice) {
-        self.state().due_s.insert(invoice.expires_at().map_or(u64::MAX, |at| at.as_secs()));
+    pub fn created(&self, _: &CommitLock<'_>, expires_s: u64) {
+        self.state().due_s.insert(expires_s);
     }
 
     /// `sequence` is that of the invoice's row.

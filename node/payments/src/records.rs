@@ -316,15 +316,21 @@ pub(crate) fn hop_message(hop: PartHop) -> v1::PaymentHop {
 
 /// The invoice that an inbound BOLT 11 payment began with.
 pub fn invoice_message(row: PaymentRow, expired: &expiry::Expired) -> Result<v1::Invoice, Error> {
-    if row.invoice.is_none() {
-        return Ok(invoice_without_text(row));
-    }
-    let can_expire = !row.is_uncollected();
-    let text = row.invoice.unwrap_or_default();
+    let Some(text) = &row.invoice else { return Ok(invoice_without_text(row)) };
     // `Bolt11Invoice` would verify the signature again.
-    let invoice = SignedRawBolt11Invoice::from_str(&text)
+    let invoice = SignedRawBolt11Invoice::from_str(text)
         .map_err(|e| Error::Internal(format!("a stored invoice does not parse: {e}")))?;
-    let expires_s = expiry::expires_s(&invoice);
+    Ok(parsed_invoice_message(row, &invoice, expired))
+}
+
+/// Like [`invoice_message`], for a caller that has the row's invoice already.
+pub(crate) fn parsed_invoice_message(
+    row: PaymentRow,
+    invoice: &SignedRawBolt11Invoice,
+    expired: &expiry::Expired,
+) -> v1::Invoice {
+    let can_expire = !row.is_uncollected();
+    let expires_s = expiry::expires_s(invoice);
     let state = match row.status {
         PaymentStatus::Pending if can_expire && expired.covers(row.sequence, expires_s) => v1::InvoiceState::Expired,
         PaymentStatus::Pending => v1::InvoiceState::Open,
@@ -337,7 +343,7 @@ pub fn invoice_message(row: PaymentRow, expired: &expiry::Expired) -> Result<v1:
     let (made, expires) = (invoice.data.timestamp.as_duration_since_epoch(), Duration::from_secs(expires_s));
     let description = invoice.description().map(|text| text.as_inner().0.clone()).unwrap_or_default();
     let description_hash = invoice.description_hash().map(|hash| hash.0.to_string()).unwrap_or_default();
-    Ok(v1::Invoice {
+    v1::Invoice {
         payment_hash: invoice.payment_hash().map(|hash| hash.0.to_string()).unwrap_or_default(),
         state: state.into(),
         amount_msat: invoice.amount_pico_btc().map(|pico| signed(pico / 10)),
@@ -348,8 +354,8 @@ pub fn invoice_message(row: PaymentRow, expired: &expiry::Expired) -> Result<v1:
         create_time: Some(moment(made)),
         expire_time: Some(moment(expires)),
         sequence: signed(row.sequence),
-        invoice: text,
-    })
+        invoice: row.invoice.unwrap_or_default(),
+    }
 }
 
 /// An invoice that was paid after the database had lost it. Only its payment is known.

@@ -24,12 +24,17 @@ use lightning::{
     sign::NodeSigner,
     types::payment::{PaymentHash, PaymentPreimage},
 };
-use lightning_invoice::{Bolt11Invoice, CreationError, RouteHint};
+use lightning_invoice::{CreationError, RouteHint, SignedRawBolt11Invoice};
 use tokio::sync::OwnedMutexGuard;
 use zeroize::Zeroizing;
 
 use super::{Receiving, arrivals::Watched, holds::MARGIN_BLOCKS};
-use crate::{bolt11::Draft, expiry::Expired, records::invoice_message, texts};
+use crate::{
+    bolt11::Draft,
+    expiry::{Expired, expires_s},
+    records::{invoice_message, parsed_invoice_message},
+    texts,
+};
 
 const DEFAULT_EXPIRY: Duration = Duration::from_secs(3600);
 /// A day. Most of it is time to settle.
@@ -68,10 +73,7 @@ impl Receiving {
                     let expired = Expired::read(this.calls.reader()).await?;
                     invoice_message(this.inbound_row(payment_hash).await?, &expired)
                 }
-                Asked::Now(key) => {
-                    let row = this.new_invoice(request, chosen?, key, place).await?;
-                    invoice_message(row, &Expired::default())
-                }
+                Asked::Now(key) => this.new_invoice(request, chosen?, key, place).await,
             }
         });
         made.await
@@ -94,14 +96,17 @@ impl Receiving {
         Ok(Some(ChosenHash { hash, preimage, has_row, watched, _turn: turn }))
     }
 
-    /// Returns the invoice's row once it is durable.
+    /// Returns the invoice once it is durable.
+    ///
+    /// Its three steps cannot overlap. The signers note the amount of each hash that they sign, so they must not see one that
+    /// is in use. And the row has their signature, which they give only when that note is durable (P4).
     async fn new_invoice(
         &self,
         request: v1::CreateInvoiceRequest,
         chosen: Option<ChosenHash<'_>>,
         key: Option<Key>,
         place: BacklogPermit,
-    ) -> Result<PaymentRow, Error> {
+    ) -> Result<v1::Invoice, Error> {
         self.calls.must_sign()?;
         // Some payers take 0 for "any amount", and others refuse it.
         let amount_msat = limits::optional_payable_msat("amount_msat", request.amount_msat)?;
@@ -171,7 +176,7 @@ impl Receiving {
             None => sign(),
         };
         let payment_hash = payment_hash.0;
-        let record = |locked: &CommitLock<'_>, invoice: Bolt11Invoice| {
+        let record = |locked: &CommitLock<'_>, invoice: &SignedRawBolt11Invoice| {
             // Somebody who knows the preimage may have paid the hash while the signer worked.
             if chosen.as_ref().is_some_and(|it| it.watched.has_ended() || self.claims.contains(locked, &payment_hash)) {
                 return Err(exists(payment_hash));
@@ -179,11 +184,10 @@ impl Receiving {
             if self.expiry.is_ahead(since_epoch().as_secs()) {
                 return Err(Error::unavailable("the leader, whose clock was just set back"));
             }
-            let (made, lasts) = (invoice.duration_since_epoch().as_secs(), invoice.expiry_time().as_secs());
-            if holds && !self.holds.add(payment_hash, made, lasts) {
+            if holds && !self.holds.add(payment_hash, invoice.data.timestamp.as_unix_timestamp(), expiry.into()) {
                 return Err(exists(payment_hash));
             }
-            self.expiry.created(locked, &invoice);
+            self.expiry.created(locked, expires_s(invoice));
             let row =
                 PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
             let written = self.calls.queue().written_rows.request(payment_hash, row.direction, row.status);
@@ -203,14 +207,16 @@ impl Receiving {
         };
         let sign_and_record = || {
             let invoice = sign_unless_forwarding()?;
-            self.calls.queue().with_state(|locked| record(locked, invoice))
+            let recorded = self.calls.queue().with_state(|locked| record(locked, &invoice))?;
+            Ok::<_, Error>((invoice, recorded))
         };
-        let (committed, written) = place.block(sign_and_record).await?;
+        let (invoice, (committed, written)) = place.block(sign_and_record).await?;
         committed.await?;
-        match written.take() {
-            Some(row) => Ok(row),
-            None => self.inbound_row(payment_hash).await,
-        }
+        let row = match written.take() {
+            Some(row) => row,
+            None => self.inbound_row(payment_hash).await?,
+        };
+        Ok(parsed_invoice_message(row, &invoice, &Expired::default()))
     }
 
     /// Encrypts or decrypts the preimage of a hash. Otherwise, a reader of the database who is on the payment's route
@@ -243,8 +249,8 @@ impl Receiving {
     /// Returns the preimage of the row's invoice, unless only its creator has it.
     pub(super) fn preimage_of(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
         self.chosen_preimage(row).or_else(|| {
-            let invoice: Bolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
-            self.manager.get_payment_preimage(PaymentHash(row.payment_id), *invoice.payment_secret()).ok()
+            let invoice: SignedRawBolt11Invoice = row.invoice.as_ref()?.parse().ok()?;
+            self.manager.get_payment_preimage(PaymentHash(row.payment_id), *invoice.payment_secret()?).ok()
         })
     }
 
@@ -262,15 +268,14 @@ impl Receiving {
         Ok(self.calls.reader().payment_in(payment_hash, Direction::Inbound).await?.is_some())
     }
 
-    /// Blocks while the signer is unavailable.
-    fn sign(&self, draft: Draft) -> Result<Bolt11Invoice, Error> {
+    /// Blocks while the signer is unavailable. The signer has verified the signature that it returns.
+    fn sign(&self, draft: Draft) -> Result<SignedRawBolt11Invoice, Error> {
         let raw = draft.build().map_err(|error| match error {
             CreationError::DescriptionTooLong => Error::misuse("description", error.to_string()),
             _ => Error::refused(Rule::Invoice, error.to_string()),
         })?;
         let signature = self.keys.invoice_signature(&raw);
-        let signed = raw.sign(|_| signature).map_err(|refusal| self.not_signed(refusal))?;
-        Bolt11Invoice::from_signed(signed).map_err(|e| Error::Internal(format!("a new invoice: {e}")))
+        raw.sign(|_| signature).map_err(|refusal| self.not_signed(refusal))
     }
 
     /// An operator may have paused the signer a moment ago.
