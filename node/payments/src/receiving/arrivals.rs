@@ -18,6 +18,8 @@ use lightning::events::{Event, PaymentPurpose};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use super::new_invoices::NewInvoices;
+
 const NAMESPACE: &str = "arrivals";
 
 pub struct Arrivals {
@@ -32,6 +34,7 @@ pub struct Arrivals {
     /// Hashes that an internal payment is about to end.
     booked: Mutex<HashSet<[u8; 32]>>,
     turn: tokio::sync::Mutex<()>,
+    pub(super) new_invoices: NewInvoices,
 }
 
 /// While it is held, every hash that has ended is either in a row that is read now, or known to [`Turn::has_ended`].
@@ -67,8 +70,8 @@ impl Arrivals {
                 }
             }
         }
-        let (ended, watched, booked, turn) = Default::default();
-        Self { queue, waiting: Mutex::new(waiting), added: Notify::new(), ended, watched, booked, turn }
+        let (ended, watched, booked, turn, new_invoices) = Default::default();
+        Self { queue, waiting: Mutex::new(waiting), added: Notify::new(), ended, watched, booked, turn, new_invoices }
     }
 
     /// Keeps a payment that has arrived at this block height.
@@ -109,13 +112,15 @@ impl Arrivals {
     }
 
     /// Takes a payment out. Claim, hold or refuse it under the same lock.
-    pub fn take(&self, _: &CommitLock<'_>, hash: [u8; 32]) -> Option<Event> {
+    pub fn take(&self, locked: &CommitLock<'_>, hash: [u8; 32]) -> Option<Event> {
+        self.new_invoices.forget(locked, &hash);
         self.queue.pending().kv.push(KvWrite::Remove { key: key(hash) });
         lock(&self.waiting).remove(&hash)
     }
 
     /// Notes that the next commit writes the end of this hash to its row.
-    pub fn end(&self, _: &CommitLock<'_>, hash: [u8; 32]) {
+    pub fn end(&self, locked: &CommitLock<'_>, hash: [u8; 32]) {
+        self.new_invoices.forget(locked, &hash);
         let commit = self.queue.next_commit();
         lock(&self.ended).insert(hash, commit);
     }
@@ -185,12 +190,14 @@ fn lock<T>(map: &Mutex<T>) -> MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use holdfast_model::{PaymentKind, PaymentStatus};
     use lightning::{
         blinded_path::payment::Bolt12RefundContext,
         types::payment::{PaymentHash, PaymentPreimage, PaymentSecret},
     };
 
     use super::*;
+    use crate::receiving::new_invoices::RowFacts;
 
     const HASH: [u8; 32] = [1; 32];
 
@@ -254,6 +261,38 @@ mod tests {
         assert_eq!(next.take(locked, HASH), Some(event));
         commit(&queue, &mut stored);
         assert!(stored.is_empty());
+    }
+
+    #[test]
+    fn a_new_invoice_is_remembered_only_while_its_row_is_durable_and_unchanged() {
+        let locked = &CommitLock::for_test();
+        let arrivals = Arrivals::load(&HashMap::new(), Arc::default());
+        let invoices = &arrivals.new_invoices;
+        let open = RowFacts {
+            kind: PaymentKind::Bolt11,
+            status: PaymentStatus::Pending,
+            sequence: 7,
+            expires_s: Some(2000),
+            sealed_preimage: None,
+        };
+        let change = |is_end: bool| match is_end {
+            true => arrivals.end(locked, HASH),
+            false => assert_eq!(arrivals.take(locked, HASH), None),
+        };
+        for is_end in [true, false] {
+            invoices.expect(locked, HASH);
+            assert_eq!(invoices.get(&HASH), None);
+            invoices.stored(&HASH, open);
+            assert_eq!(invoices.get(&HASH), Some(open));
+            change(is_end);
+            assert_eq!(invoices.get(&HASH), None);
+
+            // The change may come before the invoice's call has woken up.
+            invoices.expect(locked, HASH);
+            change(is_end);
+            invoices.stored(&HASH, open);
+            assert_eq!(invoices.get(&HASH), None);
+        }
     }
 
     #[tokio::test]

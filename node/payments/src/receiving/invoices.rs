@@ -28,7 +28,7 @@ use lightning_invoice::{CreationError, RouteHint, SignedRawBolt11Invoice};
 use tokio::sync::OwnedMutexGuard;
 use zeroize::Zeroizing;
 
-use super::{Receiving, arrivals::Watched, holds::MARGIN_BLOCKS};
+use super::{Receiving, arrivals::Watched, holds::MARGIN_BLOCKS, new_invoices::RowFacts};
 use crate::{
     bolt11::Draft,
     expiry::{Expired, expires_s},
@@ -188,6 +188,7 @@ impl Receiving {
                 return Err(exists(payment_hash));
             }
             self.expiry.created(locked, expires_s(invoice));
+            self.arrivals.new_invoices.expect(locked, payment_hash);
             let row =
                 PaymentChange::of_hash(payment_hash, Direction::Inbound, PaymentKind::Bolt11, PaymentStatus::Pending);
             let written = self.calls.queue().written_rows.request(payment_hash, row.direction, row.status);
@@ -216,6 +217,7 @@ impl Receiving {
             Some(row) => row,
             None => self.inbound_row(payment_hash).await?,
         };
+        self.arrivals.new_invoices.stored(&payment_hash, RowFacts::expiring(&row, Some(expires_s(&invoice))));
         Ok(parsed_invoice_message(row, &invoice, &Expired::default()))
     }
 
@@ -231,8 +233,13 @@ impl Receiving {
 
     /// The preimage that the creator of the row's invoice has chosen.
     pub(crate) fn chosen_preimage(&self, row: &PaymentRow) -> Option<PaymentPreimage> {
-        let preimage = PaymentPreimage(self.toggle_seal(&row.payment_id, row.sealed_preimage?));
-        (PaymentHash::from(preimage).0 == row.payment_id).then_some(preimage)
+        self.unseal(&row.payment_id, row.sealed_preimage?)
+    }
+
+    /// Decrypts a preimage. Returns `None` unless it has this hash.
+    pub(super) fn unseal(&self, hash: &[u8; 32], sealed: [u8; 32]) -> Option<PaymentPreimage> {
+        let preimage = PaymentPreimage(self.toggle_seal(hash, sealed));
+        (PaymentHash::from(preimage).0 == *hash).then_some(preimage)
     }
 
     pub async fn reveal_preimage(

@@ -7,6 +7,7 @@ pub mod claims;
 pub mod holds;
 mod invoices;
 pub mod lost;
+mod new_invoices;
 mod receive;
 mod settle;
 mod timeouts;

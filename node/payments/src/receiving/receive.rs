@@ -8,7 +8,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use holdfast_commit::queue::CommitLock;
-use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentRow, PaymentStatus, ReadError};
+use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus, ReadError};
 use holdfast_requests::{
     clock::unix_now,
     quarantine::{Suspect, trail::blame},
@@ -23,8 +23,8 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use super::{Receiving, arrivals::Turn, holds::Arrival};
-use crate::{expiry, records::inbound};
+use super::{Receiving, arrivals::Turn, holds::Arrival, new_invoices::RowFacts};
+use crate::records::inbound;
 
 /// How many rows are asked for at a time.
 const AT_ONCE: usize = 64;
@@ -82,7 +82,10 @@ impl Receiving {
     async fn decide_some(&self, hashes: &[[u8; 32]]) -> Result<(), ReadError> {
         let turn = self.arrivals.turn().await;
         let read = |hash: [u8; 32]| async move {
-            let row = self.calls.reader().payment_in(hash, Direction::Inbound).await?;
+            let row = match self.arrivals.new_invoices.get(&hash) {
+                None => self.calls.reader().payment_in(hash, Direction::Inbound).await?.as_ref().map(RowFacts::of),
+                known => known,
+            };
             let refusal = if row.is_none() { self.why_unwanted(hash).await? } else { None };
             Ok((row, refusal))
         };
@@ -100,9 +103,9 @@ impl Receiving {
                                 self.manager.fail_htlc_backwards(&PaymentHash(*hash));
                             }
                         }
-                        Ok((row, None)) => blame(Suspect::Payment(*hash), || {
-                            self.decide(locked, PaymentHash(*hash), row.as_ref(), &turn)
-                        }),
+                        Ok((row, None)) => {
+                            blame(Suspect::Payment(*hash), || self.decide(locked, PaymentHash(*hash), row, &turn))
+                        }
                         Err(error) => all = Err(error),
                     }
                 }
@@ -122,7 +125,7 @@ impl Receiving {
         Ok(is_lost.then_some("the database has lost its offer: adopt that with `holdfast database assign`"))
     }
 
-    fn decide(&self, locked: &CommitLock<'_>, payment_hash: PaymentHash, row: Option<&PaymentRow>, turn: &Turn<'_>) {
+    fn decide(&self, locked: &CommitLock<'_>, payment_hash: PaymentHash, row: Option<RowFacts>, turn: &Turn<'_>) {
         let Some(Event::PaymentClaimable {
             purpose,
             amount_msat,
@@ -154,7 +157,7 @@ impl Receiving {
         if let Some(why) = row.and_then(|row| conflict(row, arrived.kind)) {
             return refuse(why);
         }
-        let expires_s = row.filter(|row| row.status == PaymentStatus::Pending).and_then(expiry::of_row);
+        let expires_s = row.and_then(|row| row.expires_s);
         if row.zip(expires_s).is_some_and(|(row, at)| self.expiry.has_expired(locked, row.sequence, at, unix_now())) {
             return refuse("its invoice has expired");
         }
@@ -195,7 +198,7 @@ impl Receiving {
             return self.manager.fail_htlc_backwards_with_reason(&payment_hash, FailureCode::TemporaryNodeFailure);
         }
         let heights = claim_deadline.map(|deadline| [height, deadline]);
-        let preimage = purpose.preimage().or_else(|| self.chosen_preimage(row?));
+        let preimage = purpose.preimage().or_else(|| self.unseal(&payment_hash.0, row?.sealed_preimage?));
         match (self.holds.arrived(payment_hash.0, &purpose, claim_deadline, height), preimage) {
             (Arrival::Hold { cancel_height }, _) => {
                 tracing::info!(%payment_hash, cancel_height, "a payment waits to be settled or cancelled");
@@ -228,7 +231,7 @@ impl Receiving {
 }
 
 /// Why the row of a hash rules out a payment of this kind.
-fn conflict(row: &PaymentRow, kind: PaymentKind) -> Option<&'static str> {
+fn conflict(row: RowFacts, kind: PaymentKind) -> Option<&'static str> {
     match row.status {
         PaymentStatus::Succeeded => Some("its hash is paid already"),
         PaymentStatus::Failed => Some("its invoice was cancelled"),

@@ -132,7 +132,7 @@ fn a_lone_received_payment_makes_few_commits_and_calls() {
     world.exchange_all();
     assert_eq!(world.store.payments[&(hash.0, false)], PaymentStatus::Succeeded);
     world.pass_a_moment();
-    assert_eq!(world.take_costs(), Costs { commits: 4, with_manager: 3, sql_calls: 6, signer_calls: 5 });
+    assert_eq!(world.take_costs(), Costs { commits: 4, with_manager: 3, sql_calls: 5, signer_calls: 5 });
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn with_a_slow_peer_each_row_gets_a_commit_of_its_own() {
     assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 5, sql_calls: 8, signer_calls: 4 });
     world.begin_deposit();
     exchange_slowly(&mut world);
-    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 4, sql_calls: 7, signer_calls: 5 });
+    assert_eq!(world.take_costs(), Costs { commits: 5, with_manager: 4, sql_calls: 6, signer_calls: 5 });
 }
 
 #[test]
