@@ -35,7 +35,7 @@ use super::{
     Sending,
     accepted::reservation,
     budget::Budget,
-    entry::Entry,
+    entry::{Arrived, Entry},
     job::Job,
     record::{Record, Stage, stored_refusal},
 };
@@ -50,6 +50,7 @@ pub struct Outgoing {
     wait: Duration,
     /// Why the payment must not begin. A repeat still gets its outcome.
     flaw: Option<Error>,
+    arrived: Arrived,
 }
 
 impl Outgoing {
@@ -64,7 +65,7 @@ impl Outgoing {
         }
         // LDK must not begin a payment whose row could never be written.
         storable(&Effect::Payment(row.clone())).map_err(Error::Internal)?;
-        Ok(Self { row, key, submission: None, budget, wait, flaw: None })
+        Ok(Self { row, key, submission: None, budget, wait, flaw: None, arrived: Arrived::default() })
     }
 
     pub fn submitted(self, submission: Option<Submission>) -> Self {
@@ -177,6 +178,8 @@ impl Sending {
     ) -> Result<v1::Payment, Error> {
         let (place, request) = (Arc::new(self.backlog.payments.enter()?), Request::of(&outgoing));
         let (this, id) = (self.clone(), outgoing.row.payment_id);
+        // Only a gateway needs the routes, for LND's answer.
+        let arrived = outgoing.submission.is_some().then(|| outgoing.arrived.clone());
         let turn = self.beginning.take(&hex::encode(id)).await;
         let begun = self.calls.spend_once_with_lookup(permit, outgoing.key.clone(), move |lookup| async move {
             let (asked, stored) = tokio::join!(lookup, this.accepted_or_stored(id));
@@ -185,12 +188,10 @@ impl Sending {
             }
             let paid = this.calls.queue().written_rows.request(id, Direction::Outbound, PaymentStatus::Succeeded);
             let over = this.begin(&outgoing, start, stored?, &place, turn).await?;
-            // Only a gateway needs the routes, for LND's answer.
-            let arrived = outgoing.submission.as_ref().and_then(|_| Some(this.accepted.get(&id)?.arrived));
-            Ok((id, over.map(|over| (over, paid, arrived))))
+            Ok((id, over.map(|over| (over, paid))))
         });
         let (payment_id, begun) = begun.await?;
-        let Some((over, paid, arrived)) = begun else { return self.join(payment_id, &request).await };
+        let Some((over, paid)) = begun else { return self.join(payment_id, &request).await };
         let mut payment = self.outcome(payment_id, over, Some(paid), &request).await?;
         if payment.status() == v1::PaymentStatus::Succeeded
             && let Some(paths) = arrived.as_deref().and_then(OnceLock::get)
@@ -344,7 +345,9 @@ impl Sending {
                     self.check(&record.job)?;
                     self.admit(locked, outgoing)?;
                     self.accepted.set_spare(&mut record, spare_msat).inspect_err(|_| self.charge(outgoing, 0))?;
-                    self.enter(locked, outgoing, row, Entry::new(record.clone()).with_permit(place.clone()));
+                    let mut entry = Entry::new(record.clone()).with_permit(place.clone());
+                    entry.arrived = outgoing.arrived.clone();
+                    self.enter(locked, outgoing, row, entry);
                     Ok(Some(record))
                 };
                 place.block(|| queue.with_state(accept)).await

@@ -55,17 +55,19 @@ fn a_lone_sent_payment_makes_few_commits_and_calls() {
 #[test]
 fn a_gateway_gets_the_route_of_a_payment_before_that_has_its_row() {
     let mut world = World::warmed_up();
-    let (node, parts) = (world.ours.node.clone(), world.store.parts.len());
+    let node = world.ours.node.clone();
     let keysend = v1::SendKeysendRequest { wait: Some(duration(Duration::from_secs(300))), ..world.request("lone") };
     let call = Some(Call::SendKeysend(keysend));
     let request = v1::SubmitRequest { call, arrived: Some(node.gateways.now()), ..Default::default() };
     let call = world.begin_call(async move { node.submit(request).await.unwrap() });
     world.exchange_all();
     let paid = world.ours.life().finish(call).unwrap().payment.unwrap();
-    assert_eq!(world.store.parts.len(), parts);
     let [part] = &paid.parts[..] else { panic!("{paid:?}") };
     assert_eq!((part.succeeded, Some(part.amount_msat)), (true, paid.amount_msat));
     assert_eq!(part.hops.last().unwrap().node_id, world.id(ENDS[0]).to_string());
+    let rows = world.store.parts.len();
+    world.pass_a_moment();
+    assert_eq!(world.store.parts.len(), rows + 1);
 }
 
 #[test]
