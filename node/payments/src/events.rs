@@ -85,9 +85,15 @@ impl PaymentEvents {
                 let ldk_id = payment_id.unwrap_or(PaymentId(payment_hash.0));
                 let payment_id = PaymentId(owner(ldk_id, Some(payment_hash)));
                 // LDK reports each of the payment's ids, with the fee of its own parts. The store keeps the first row.
-                let entry = self.accepted.get(&payment_id.0).filter(|entry| !entry.record.parts.is_empty());
-                let is_share = entry.as_ref().is_some_and(|entry| entry.record.has_share(&ldk_id.0));
-                let (sent_msat, fee_msat) = entry.map(|entry| entry.record.in_flight_msat()).unzip();
+                let sent = self
+                    .accepted
+                    .look(&payment_id.0, |entry| {
+                        let record = &entry.record;
+                        (!record.parts.is_empty()).then(|| (record.has_share(&ldk_id.0), record.in_flight_msat()))
+                    })
+                    .flatten();
+                let is_share = sent.is_some_and(|(is_share, _)| is_share);
+                let (sent_msat, fee_msat) = sent.map(|(_, in_flight_msat)| in_flight_msat).unzip();
                 let (amount_msat, fee_msat) = (sent_msat.or(amount_msat), fee_msat.or(fee_paid_msat));
                 if ldk_id == payment_id || is_share {
                     tracing::info!(%payment_hash, amount_msat, "a payment succeeded");

@@ -118,11 +118,16 @@ impl Accepted {
 
     /// Whether the commit that accepts this payment is not durable yet.
     pub fn is_staged(&self, id: &[u8; 32]) -> bool {
-        self.get(id).is_some_and(|entry| entry.commit() > self.queue.commits())
+        self.look(id, Entry::commit).is_some_and(|commit| commit > self.queue.commits())
     }
 
     pub fn get(&self, id: &[u8; 32]) -> Option<Entry> {
-        self.entries().get(id).cloned()
+        self.look(id, Entry::clone)
+    }
+
+    /// Reads a payment without copying it. `read` must not use the table.
+    pub(crate) fn look<T>(&self, id: &[u8; 32], read: impl FnOnce(&Entry) -> T) -> Option<T> {
+        self.entries().get(id).map(read)
     }
 
     /// Requests no commit, so that a new record can share that of its first attempt.

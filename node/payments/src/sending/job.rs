@@ -1,6 +1,9 @@
 //! What LDK must do for a payment, in a form that the next leader can read.
 
-use std::time::Duration;
+use std::{
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use holdfast_commit::queue::CommitLock;
 use holdfast_gossip::payment_router::{Choice, Request};
@@ -53,12 +56,23 @@ pub struct Transfer {
     /// Applied anew in each round, because channels come and go.
     limits: String,
     is_circle: bool,
+    /// The parsed `route`, which all copies share. Each key in it costs a square root to parse.
+    #[serde(skip)]
+    parsed_route: Arc<OnceLock<Result<RouteParameters, Error>>>,
 }
 
 impl Transfer {
     pub fn new(hash: [u8; 32], onion: &RecipientOnionFields, route: &RouteParameters) -> Self {
         let (onion, route) = (hex::encode(onion.encode()), hex::encode(route.encode()));
-        Self { hash, preimage: None, onion, route, limits: String::new(), is_circle: false }
+        Self {
+            hash,
+            preimage: None,
+            onion,
+            route,
+            limits: String::new(),
+            is_circle: false,
+            parsed_route: Arc::default(),
+        }
     }
 
     pub fn within(self, limits: Option<v1::RouteLimits>, is_circle: bool) -> Self {
@@ -237,7 +251,7 @@ impl Sending {
     }
 
     fn route_of(&self, transfer: &Transfer) -> Result<RouteParameters, NotSent> {
-        let mut route: RouteParameters = read(&transfer.route)?;
+        let mut route = transfer.parsed_route.get_or_init(|| read(&transfer.route)).clone()?;
         let params = &mut route.payment_params;
         if params.expiry_time.is_some_and(|expires_s| expires_s < unix_now()) {
             return Err(NotSent::Expired("invoice"));

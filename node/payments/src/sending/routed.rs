@@ -27,6 +27,7 @@ use tokio::task::block_in_place;
 use super::{
     Sending,
     accepted::{Accepted, reservation},
+    entry::Entry,
     job::{Job, Transfer, damaged},
     parts::Part,
     record::{Record, Stage},
@@ -218,7 +219,8 @@ impl Sending {
 impl Accepted {
     /// Settles the shares that a payment has at its end.
     pub(super) fn end_shares(&self, locked: &CommitLock<'_>, id: [u8; 32], status: PaymentStatus) {
-        let Some(record) = self.get(&id).map(|entry| entry.record) else { return };
+        let routed = |entry: &Entry| (!entry.record.shares().is_empty()).then(|| entry.record.clone());
+        let Some(record) = self.look(&id, routed).flatten() else { return };
         for share in record.shares() {
             // A record that version 0.3 has outdated has no parts.
             let was_out = share.stage == Stage::Begun && (record.parts.is_empty() || !record.has_failed(share));
