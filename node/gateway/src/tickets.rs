@@ -71,7 +71,15 @@ impl Tickets {
     pub fn issue(&self, spends: Option<Spending>) -> Arc<Ticket> {
         let ticket = Arc::default();
         if let Some(spending) = spends {
-            self.open(spending).push(Arc::downgrade(&ticket));
+            let mut open = self.open[spending as usize].lock();
+            // Under load, a search for closed tickets pays only after as many new ones as it leaves.
+            if open.len() == open.capacity() {
+                open.retain(|ticket| still_open(ticket).is_some());
+                let left = open.len();
+                open.reserve(left);
+            }
+            open.push(Arc::downgrade(&ticket));
+            drop(open);
             self.issued[spending as usize].notify_one();
         }
         ticket
@@ -113,5 +121,14 @@ mod tests {
         assert_eq!(open(), [0, 1]);
         drop(withdrawal);
         assert_eq!(open(), [0, 0]);
+    }
+
+    #[test]
+    fn ended_calls_do_not_pile_up_while_nobody_reads() {
+        let tickets = Tickets::default();
+        let _open = tickets.issue(Some(Spending::Payment));
+        (0..1000).for_each(|_| drop(tickets.issue(Some(Spending::Payment))));
+        assert!(tickets.open[Spending::Payment as usize].lock().len() < 10);
+        assert_eq!(tickets.open(Spending::Payment).len(), 1);
     }
 }
