@@ -25,7 +25,12 @@ impl WrittenRows {
     /// If the payment fails first, the request ends without a row: a later success would belong to another attempt.
     pub fn request(&self, payment_id: [u8; 32], direction: Direction, status: PaymentStatus) -> WrittenRow {
         let (answer, row) = oneshot::channel();
-        self.0.lock().insert((payment_id, direction), Request { status, answer });
+        let mut requests = self.0.lock();
+        // Calls that only read make requests too, and no commit may follow to remove them.
+        if requests.len() == requests.capacity() {
+            requests.retain(|_, request| !request.answer.is_closed());
+        }
+        requests.insert((payment_id, direction), Request { status, answer });
         WrittenRow(row)
     }
 
@@ -35,6 +40,10 @@ impl WrittenRows {
         requests.retain(|_, request| !request.answer.is_closed());
         let mut due = HashMap::new();
         for effect in effects {
+            // An announcement completes the row of a success with its settle sequence.
+            if let Effect::Receipts { announced, .. } = effect {
+                due.extend(announced.iter().filter_map(|id| requests.remove_entry(&(*id, Direction::Inbound))));
+            }
             let Effect::Payment(change) = effect else { continue };
             let key = (change.payment_id, change.direction);
             if requests.get(&key).is_some_and(|request| request.status == change.status) {
@@ -109,9 +118,20 @@ mod tests {
     }
 
     #[test]
+    fn a_deposit_is_read_with_the_commit_that_announces_it() {
+        let rows = WrittenRows::default();
+        let _row = rows.request(ID, Direction::Inbound, PaymentStatus::Succeeded);
+        let due = |id| rows.take_due(&[Effect::Receipts { receipts: vec![], announced: vec![id] }]).payment_ids();
+        assert!(due([2; 32]).is_empty());
+        assert_eq!(due(ID), [ID]);
+    }
+
+    #[test]
     fn a_request_ends_with_its_caller() {
         let rows = WrittenRows::default();
         drop(rows.request(ID, Direction::Inbound, PaymentStatus::Pending));
         assert!(!is_due(&rows, Direction::Inbound, &[PaymentStatus::Pending]));
+        (0..=u8::MAX).for_each(|id| drop(rows.request([id; 32], Direction::Inbound, PaymentStatus::Succeeded)));
+        assert!(rows.0.lock().len() < 10);
     }
 }

@@ -32,6 +32,7 @@ use super::{
         arrivals::Arrivals,
         claims::{ClaimParts, Claims},
         holds::Holds,
+        receipts::RecentReceipts,
     },
     sending::{
         Sending,
@@ -154,6 +155,7 @@ impl Payments {
             expiry: Expiry::load(kv.clone()),
             claims,
             holds: holds.clone(),
+            receipts: RecentReceipts::new(queue.clone()),
             beginning: Default::default(),
             backlog: Default::default(),
         });

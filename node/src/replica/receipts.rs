@@ -6,6 +6,7 @@ use std::{collections::BTreeSet, sync::Arc};
 
 use holdfast_leader::LightningNode;
 use holdfast_model::{Direction, PaymentKind, PaymentStatus, Receipt};
+use holdfast_payments::receiving::receipts::FoundReceipts;
 use holdfast_proto::{
     error::Error,
     node::{signed, v1},
@@ -29,11 +30,11 @@ struct Fetched {
     rows: Vec<Receipt>,
     /// These payments may still get a receipt.
     awaited: BTreeSet<Vec<u8>>,
-    /// These payments have just been announced, in the commit that stored their receipt.
+    /// The commit that stores their receipts announces these payments.
     announced: BTreeSet<[u8; 32]>,
 }
 
-#[derive(Clone, Copy, PartialEq)]
+#[derive(Clone, Copy)]
 enum Asker {
     /// It may name any hash.
     Client,
@@ -66,25 +67,45 @@ impl Receipts {
         }
         let hashes = request.payment_hashes.iter().map(|hash| parse::hash("payment_hashes", hash));
         let mut hashes = Vec::from_iter(hashes.collect::<Result<BTreeSet<_>, _>>()?);
-        let stored = self.store.receipts(&hashes).await?;
-        let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash).collect();
-        hashes.retain(|hash| !stored_hashes.contains(hash));
+        let recent = &node.payments.receiving.receipts;
+        let announced_rows = recent.announced_rows(&hashes);
+        let mut found = FoundReceipts::default();
+        recent.take_known(&mut hashes, &mut found);
+        if !hashes.is_empty() {
+            let stored = self.store.receipts(&hashes).await?;
+            let stored_hashes: BTreeSet<_> = stored.iter().map(|row| row.payment_hash).collect();
+            hashes.retain(|hash| !stored_hashes.contains(hash));
+            found.receipts.extend(stored);
+        }
+        node.payments.receiving.receipts_are_due(&hashes).await;
+        recent.answered(&hashes).await;
+        recent.take_known(&mut hashes, &mut found);
         let Fetched { rows, awaited, .. } = self.fetch(node, &hashes, Asker::Client).await?;
+        if found.needs_commit || !rows.is_empty() {
+            node.receipts_kept(true).await?;
+        }
         let awaited_hashes = awaited.iter().map(hex::encode).collect();
-        let receipts = stored.into_iter().chain(rows).map(|row| v1::Receipt {
+        let receipts = found.receipts.into_iter().chain(rows).map(|row| v1::Receipt {
             payment_hash: hex::encode(row.payment_hash),
             amount_msat: signed(row.amount_msat),
             signature: hex::encode(row.signature),
         });
-        Ok(v1::GetReceiptsResponse { receipts: receipts.collect(), awaited_hashes })
+        let numbered = announced_rows.into_iter().filter_map(|written| {
+            let row = written.take()?;
+            Some((hex::encode(row.payment_id), signed(row.settle_sequence?)))
+        });
+        Ok(v1::GetReceiptsResponse {
+            receipts: receipts.collect(),
+            awaited_hashes,
+            settle_sequences: numbered.collect(),
+        })
     }
 
-    /// Asks the signers for the receipts of these payments, and returns when they are committed.
+    /// Asks the signers for the receipts of these payments, and adds them to the next commit.
     async fn fetch(&self, node: &LightningNode, hashes: &[[u8; 32]], asker: Asker) -> Result<Fetched, Error> {
         let mut rows = Vec::new();
         let mut awaited = BTreeSet::new();
         let mut announced = BTreeSet::new();
-        node.payments.receiving.receipts_are_due(hashes).await;
         for missing in hashes.chunks(SIGNED_AT_ONCE) {
             let (keys, asked) = (node.keys().clone(), missing.to_vec());
             let answer = spawn_blocking(move || keys.receipts(&asked));
@@ -106,14 +127,12 @@ impl Receipts {
                     Err(_) => Vec::new(),
                 };
                 announced.extend(paid.iter().copied());
-                rows.extend(new.iter().cloned());
-                node.keep_receipts(new, paid)?;
+                node.keep_receipts(new.clone(), paid)?;
+                node.payments.receiving.receipts.keep(&new);
+                rows.extend(new);
             }
             awaited.extend(unpaid.into_iter().map(Vec::from));
             awaited.extend(answer.awaited_hashes);
-        }
-        if !rows.is_empty() {
-            node.receipts_kept(asker == Asker::Client).await?;
         }
         Ok(Fetched { rows, awaited, announced })
     }

@@ -96,7 +96,11 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
     told.push(v1::Receipt { payment_hash: unpaid.payment_hash.clone(), amount_msat: 7000, ..receipts[0].clone() });
     liar.says(
         "get_receipts",
-        &v1::GetReceiptsResponse { receipts: told, awaited_hashes: vec![late.payment_hash.clone()] },
+        &v1::GetReceiptsResponse {
+            receipts: told,
+            awaited_hashes: vec![late.payment_hash.clone()],
+            ..Default::default()
+        },
     );
     let inflated = v1::Payment { amount_msat: Some(1_501), ..paid[0].clone() };
     let outbound = v1::Payment { direction: v1::PaymentDirection::Outbound.into(), ..unpaid.clone() };
@@ -122,7 +126,7 @@ async fn a_gateway_reports_paid_only_with_the_signers_receipt() -> Result<()> {
     let mut invoices = rest.open("GET /v1/invoices/subscribe?settle_index=1", Value::Null).await?;
     assert_eq!(invoices.result().await?["payment_request"], paid[1].invoice);
     liar.says("get_payment", &late);
-    liar.says("get_receipts", &v1::GetReceiptsResponse { receipts, awaited_hashes: vec![] });
+    liar.says("get_receipts", &v1::GetReceiptsResponse { receipts, ..Default::default() });
     assert_eq!(shop.next_paid().await?, late.payment_hash);
     assert_eq!(until_state(&mut invoices, "SETTLED").await?["payment_request"], late.invoice);
     assert!(gateway.metric("receipts_missing_total").await? >= 1.0);

@@ -19,6 +19,7 @@ use holdfast_input::value::pasted;
 use holdfast_proto::{node, rule::Rule};
 use hyper::body::Bytes;
 use prost::Message;
+use tokio::time::Instant;
 use tonic::Status;
 
 use self::{
@@ -182,11 +183,18 @@ impl Receiving {
         let is_as_asked = asked != PaymentDirection::Inbound || payments.iter().all(|it| it.direction() == asked);
         Mismatch::unless(is_as_asked, "a payment in the other direction").map_err(refuse)?;
         let claims: Vec<_> = payments.iter().map(Claim::of_payment).collect();
+        let began = Instant::now();
         let verdicts = self.judge(node, &claims).await?;
         for (payment, verdict) in payments.iter_mut().zip(verdicts) {
             if verdict == Verdict::True {
-                if self.needs_receipts() && payment.settle_sequence == 0 && Claim::of_payment(payment).is_some() {
-                    payment.settle_sequence = settle_sequence(node, payment).await?;
+                if let Some(receipts) = &self.receipts
+                    && payment.settle_sequence == 0
+                    && Claim::of_payment(payment).is_some()
+                {
+                    payment.settle_sequence = match receipts.settle_sequence(&payment.payment_hash, began) {
+                        Some(sequence) => sequence,
+                        None => settle_sequence(node, payment).await?,
+                    };
                     payment.awaits_receipt &= payment.settle_sequence == 0;
                 }
                 continue;

@@ -77,6 +77,8 @@ pub struct Receipts {
 struct Known {
     received_msat: Option<i64>,
     is_awaited: bool,
+    /// As the last answer has named it.
+    settle_sequence: Option<i64>,
     first_asked: Instant,
     last_asked: Instant,
 }
@@ -132,6 +134,11 @@ impl Receiving {
 }
 
 impl Receipts {
+    /// Returns the settle sequence that has come with a receipt after `since`. An older one may be from before a restore.
+    pub(super) fn settle_sequence(&self, hash: &str, since: Instant) -> Option<i64> {
+        self.known().get(hash).filter(|known| known.last_asked >= since)?.settle_sequence
+    }
+
     fn stale(&self, claims: &[Option<Claim>]) -> Vec<String> {
         let (known, hashes) = (self.known(), claims.iter().flatten().map(|claim| &claim.hash));
         let stale: BTreeSet<_> = hashes.filter(|hash| !known.get(*hash).is_some_and(Known::is_current)).collect();
@@ -164,7 +171,11 @@ impl Receipts {
         for hash in hashes {
             let first_asked = known.get(hash).map_or(now, |known| known.first_asked);
             let (received_msat, is_awaited) = (received.get(hash).copied(), awaited.contains(hash));
-            known.insert(hash.clone(), Known { received_msat, is_awaited, first_asked, last_asked: now });
+            let settle_sequence = answer.settle_sequences.get(hash).copied();
+            known.insert(
+                hash.clone(),
+                Known { received_msat, is_awaited, settle_sequence, first_asked, last_asked: now },
+            );
         }
         Ok(())
     }

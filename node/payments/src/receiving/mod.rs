@@ -8,6 +8,7 @@ pub mod holds;
 mod invoices;
 pub mod lost;
 mod new_invoices;
+pub mod receipts;
 mod receive;
 mod settle;
 mod timeouts;
@@ -27,7 +28,7 @@ use holdfast_requests::{
 };
 use holdfast_signer_client::RemoteKeys;
 
-use self::{arrivals::Arrivals, claims::Claims, holds::Holds};
+use self::{arrivals::Arrivals, claims::Claims, holds::Holds, receipts::RecentReceipts};
 use super::{
     expiry::Expiry,
     forwarding::{closed::ClosedChannels, forwards::Forwards},
@@ -55,6 +56,7 @@ pub struct Receiving {
     pub expiry: Expiry,
     pub claims: Arc<Claims>,
     pub holds: Arc<Holds>,
+    pub receipts: RecentReceipts,
     /// The invoices that were asked for with a given hash, and that are not durable yet.
     pub(crate) beginning: Turns,
     /// Held during a question about lost deposits, so that lookups cannot block all threads while the signers are away.

@@ -70,7 +70,13 @@ impl Receipts {
         stored: &HashSet<[u8; 32]>,
     ) -> Result<Vec<[u8; 32]>, Error> {
         let missing: Vec<_> = hashes.iter().copied().filter(|hash| !stored.contains(hash)).collect();
-        let Fetched { awaited, announced, .. } = self.fetch(node, &missing, Asker::Collector).await?;
+        let asking = node.payments.receiving.receipts.ask(&missing);
+        node.payments.receiving.receipts_are_due(&missing).await;
+        let Fetched { rows, awaited, announced } = self.fetch(node, &missing, Asker::Collector).await?;
+        drop(asking);
+        if !rows.is_empty() {
+            node.receipts_kept(false).await?;
+        }
         hashes.retain(|hash| !awaited.contains(&hash[..]));
         let others: Vec<_> = hashes.iter().copied().filter(|hash| !announced.contains(hash)).collect();
         if !others.is_empty() {
