@@ -352,7 +352,8 @@ bench: export HOLDFAST_PROGRAMS = $(abspath $(BUILT)/release)
 # Measures only. It does not fail if something is slow. ONLY is payments, signers, trips, fronts, takeovers, signatures,
 # custody, aged, gateway, history, invoices, routing, light, steady, pair, calls, trace or others. The last eleven run only if you name them.
 # `light` and `steady` need LND, `trace` also tcpdump and root, and `others` also Eclair. `steady` takes MINUTES, RATE and INTERVAL,
-# and `light` ROUNDS. Both need an LND with the build tag kvdb_postgres, and take BESIDE=folder with the programs of another build.
+# and `light` ROUNDS. Both take BESIDE=folder with the programs of another build. For LND on Postgres, build it with the tag kvdb_postgres.
+# If you name `trips`, it also times a pair of nodes at round trips of 0, 2 and 10 ms, and takes the COUNT of payments for each.
 # `pair` needs any LND, and takes ROUNDS, the COUNT of payments in each, their SAT, and BESIDE.
 # `calls` needs any LND, and takes ROUNDS of each call, IDLE in seconds, and the aged node's DEPOSITS and COUNT of payments.
 # `invoices` takes their RATE and MINUTES. At the default of 240 a second, it needs 8 GB of memory and 10 GB of disk.
@@ -387,13 +388,13 @@ ifeq ($(ONLY),routing)
 	@HOLDFAST_GRAPH='$(if $(GRAPH),$(shell realpath -m -- '$(GRAPH)'))' HOLDFAST_SEED='$(SEED)' HOLDFAST_PAYMENTS='$(PAYMENTS)' \
 		HOLDFAST_PAYERS='$(PAYERS)' $(CARGO) test --quiet --workspace --test routing -- --ignored --nocapture
 endif
-ifneq ($(filter light steady pair calls trace others,$(ONLY)),)
+ifneq ($(filter light steady pair calls trips trace others,$(ONLY)),)
 	$(BUILD_FOR_BENCH)
 	@$(if $(MINUTES),HOLDFAST_MINUTES=$(MINUTES)) HOLDFAST_RATE=$(RATE) HOLDFAST_INTERVAL=$(INTERVAL) \
 		HOLDFAST_ROUNDS=$(ROUNDS) HOLDFAST_COUNT=$(COUNT) HOLDFAST_SAT=$(SAT) HOLDFAST_BESIDE='$(abspath $(BESIDE))' \
 		HOLDFAST_IDLE=$(IDLE) HOLDFAST_DEPOSITS=$(DEPOSITS) \
 		$(CARGO) test --quiet --workspace --test interop -- --ignored --nocapture --test-threads 1 \
-		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip pair:: --skip calls:: --skip trace::,comparison::$(ONLY))
+		$(if $(filter others,$(ONLY)),comparison:: --skip light:: --skip steady:: --skip pair:: --skip calls:: --skip trips:: --skip trace::,comparison::$(ONLY))
 endif
 
 # `--all-targets` leaves out a test with `test = false`, even one that is named beside it.

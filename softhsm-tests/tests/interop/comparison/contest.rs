@@ -10,7 +10,7 @@ use std::{
 use anyhow::{Context, Result, ensure};
 use bitcoin::{Address, Amount};
 use holdfast_local::{
-    Custody, Deployment, Gateway, Probe,
+    Builder, Custody, Deployment, Gateway, Probe,
     postgres::Postgres,
     process::Process,
     programs::Programs,
@@ -24,7 +24,7 @@ use super::{
     sums::Measured,
 };
 use crate::{
-    peer::{self, Kind, Peer},
+    peer::{self, Kind, Peer, json::list},
     stage::{CAPACITY_SAT, SOON, Side, Stage},
 };
 
@@ -36,7 +36,8 @@ pub const UNTHROTTLED: &str = "[limits]\ncalls_per_second = 100000\n";
 
 pub struct Contest {
     on_disk: Arc<dyn Peer>,
-    on_postgres: (Arc<dyn Peer>, Postgres),
+    /// `None` if LND was built without that backend.
+    on_postgres: Option<(Arc<dyn Peer>, Postgres)>,
     /// The LNDs share the hub of the first. On a full machine, the payments of the other builds are therefore faster.
     pub builds: Vec<Build>,
 }
@@ -64,6 +65,11 @@ impl Contest {
         }
         let stage = &builds[0].stage;
         let on_disk = lnd(stage, "lnd", "").await?;
+        let version = rest(&*on_disk)?.get("/v2/versioner/version").await?;
+        if !list(&version["build_tags"]).contains(&json!("kvdb_postgres")) {
+            println!("LND on Postgres is left out, because this LND lacks the build tag kvdb_postgres.");
+            return Ok(Self { on_disk, on_postgres: None, builds });
+        }
         let postgres = Postgres::create_apart(&stage.folder().join("lnd-database")).await?;
         let settings = format!(
             "db.backend=postgres\ndb.use-native-sql=true\n[postgres]\ndb.postgres.maxconnections=22\n\
@@ -72,18 +78,16 @@ impl Contest {
             database(&postgres).await?,
             postgres.port(),
         );
-        let on_postgres = lnd(stage, "lnd-sql", &settings).await.context("LND needs the build tag kvdb_postgres")?;
-        Ok(Self { on_disk, on_postgres: (on_postgres, postgres), builds })
+        let on_postgres = lnd(stage, "lnd-sql", &settings).await?;
+        Ok(Self { on_disk, on_postgres: Some((on_postgres, postgres)), builds })
     }
 
     /// Gives each node half of its channel. The first is LND on its disk.
     pub async fn nodes(&self) -> Result<Vec<Node<'_>>> {
-        let (stage, (on_postgres, postgres)) = (&self.builds[0].stage, &self.on_postgres);
-        let mut nodes = Vec::new();
-        for (name, lnd, postgres) in
-            [("LND on its disk", &self.on_disk, None), ("LND on Postgres", on_postgres, Some(postgres))]
-        {
-            nodes.push(Node::lnd(name, stage, &**lnd, postgres).await?);
+        let stage = &self.builds[0].stage;
+        let mut nodes = vec![Node::lnd("LND on its disk", stage, &*self.on_disk, None).await?];
+        if let Some((lnd, postgres)) = &self.on_postgres {
+            nodes.push(Node::lnd("LND on Postgres", stage, &**lnd, Some(postgres)).await?);
         }
         for build in &self.builds {
             nodes.push(Node::holdfast(build).await?);
@@ -117,10 +121,11 @@ impl<'a> Node<'a> {
         programs: Vec<&'a Process>,
         postgres: Option<&'a Postgres>,
     ) -> Result<Self> {
-        fill(stage, &node).await?;
+        let hub = rest(&*stage.peer)?;
+        fill(&hub, &node).await?;
         let postgres = Vec::from_iter(postgres.map(Postgres::process));
-        let hub = Some(&stage.peer.daemon().process);
-        Ok(Self { name, rest: node, hub: rest(&*stage.peer)?, measured: Measured { programs, postgres, hub } })
+        let measured = Measured { programs, postgres, hub: Some(&stage.peer.daemon().process) };
+        Ok(Self { name, rest: node, hub, measured })
     }
 }
 
@@ -133,15 +138,14 @@ pub fn builds() -> Result<Vec<(String, Programs)>> {
 }
 
 /// Our node with all that `holdfast init` turns on. The node key is in the signer's memory, as with every backend but PKCS#11.
-pub async fn install(programs: Programs) -> Result<Scene> {
-    let builder = Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[]);
-    Scene::install(builder, programs).await
+pub fn builder() -> Builder {
+    Deployment::builder().receipts().custody(Custody::File).replicas(1).counterparties(&[])
 }
 
 /// Our node with a channel from the hub.
 pub async fn start(programs: Programs) -> Result<(Stage, Gateway)> {
     Kind::Lnd.program()?;
-    let scene = install(programs).await?;
+    let scene = Scene::install(builder(), programs).await?;
     scene.create_keys().await?;
     scene.start_holdfast().await?;
     let hub = Kind::Lnd.create(&scene, "hub").await?;
@@ -152,14 +156,28 @@ pub async fn start(programs: Programs) -> Result<(Stage, Gateway)> {
     Ok((stage, gateway))
 }
 
-/// Moves half of the hub's channel to this node.
-pub async fn fill(stage: &Stage, node: &Rest) -> Result<Duration> {
-    let hub = rest(&*stage.peer)?;
-    stage
-        .until("half of the channel", async || pay(&hub, node, CAPACITY_SAT * 500).await.map_err(unanswered), |_| true)
-        .await?;
+/// Moves half of a new channel from its funder to the other node.
+pub async fn fill(funder: &Rest, node: &Rest) -> Result<()> {
+    until_paid("half of the channel", funder, node, CAPACITY_SAT * 500, &json!({})).await?;
     // The payer reports success before the payee can spend the money.
-    stage.until("a payment back", async || pay(node, &hub, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await
+    until_paid("a payment back", node, funder, AMOUNT_MSAT, &json!({})).await
+}
+
+/// Like [`pay_with`], for a payment that only prepares a run. After a failure, it tries again with a new invoice.
+pub async fn until_paid(what: &str, from: &Rest, to: &Rest, amount_msat: u64, request: &Value) -> Result<()> {
+    let is_paid =
+        async || pay_with(from, to, amount_msat, request.clone()).await.map(|_| Probe::Ready(())).map_err(unanswered);
+    wait_for(what, SOON, is_paid).await
+}
+
+/// Returns the times of the payments that have succeeded, and reports the others. One failure must not cost a whole run.
+pub fn successes(name: &str, outcomes: Vec<Result<Duration>>) -> Result<Vec<Duration>> {
+    let (paid, failed): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
+    if let Some(Err(first)) = failed.first() {
+        println!("    {} payments of {name} have failed, the first with: {first:#}", failed.len());
+    }
+    ensure!(!paid.is_empty(), "no payment of {name} has succeeded");
+    paid.into_iter().collect()
 }
 
 /// The time from asking for the invoice until the payer reports success.
@@ -168,7 +186,7 @@ pub async fn pay(from: &Rest, to: &Rest, amount_msat: u64) -> Result<Duration> {
 }
 
 /// Like [`pay`], but adds the fields of `request` to the payer's request.
-pub async fn pay_with(from: &Rest, to: &Rest, amount_msat: u64, mut request: Value) -> Result<Duration> {
+async fn pay_with(from: &Rest, to: &Rest, amount_msat: u64, mut request: Value) -> Result<Duration> {
     let began = Instant::now();
     let mut invoice = to.ok("POST /v1/invoices", json!({ "value_msat": amount_msat })).await?;
     request["payment_request"] = invoice["payment_request"].take();

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
-use futures::future::try_join_all;
+use anyhow::Result;
+use futures::future::join_all;
 use holdfast_softhsm_tests::rest::Rest;
 
 use super::{
-    contest::{Contest, pay},
+    contest::{Contest, pay, successes},
     node::AMOUNT_MSAT,
     sums::Sums,
 };
@@ -30,7 +30,7 @@ async fn beside_lnd() -> Result<()> {
         for _ in 0..rounds {
             for (node, [received, sent]) in nodes.iter().zip(&mut sums) {
                 for (sums, from, to) in [(received, &node.hub, &node.rest), (sent, &node.rest, &node.hub)] {
-                    sums.add(&node.measured, round(from, to, load)).await.with_context(|| node.name.to_owned())?;
+                    sums.add(&node.measured, round(node.name, from, to, load)).await?;
                 }
             }
         }
@@ -45,13 +45,13 @@ async fn beside_lnd() -> Result<()> {
 }
 
 /// Returns the time of each payment.
-async fn round(from: &Rest, to: &Rest, (lanes, each): (usize, usize)) -> Result<Vec<Duration>> {
+async fn round(name: &str, from: &Rest, to: &Rest, (lanes, each): (usize, usize)) -> Result<Vec<Duration>> {
     let lane = async |_| {
-        let mut times = Vec::new();
+        let mut outcomes = Vec::new();
         for _ in 0..each {
-            times.push(pay(from, to, AMOUNT_MSAT).await?);
+            outcomes.push(pay(from, to, AMOUNT_MSAT).await);
         }
-        anyhow::Ok(times)
+        outcomes
     };
-    Ok(try_join_all((0..lanes).map(lane)).await?.concat())
+    successes(name, join_all((0..lanes).map(lane)).await.into_iter().flatten().collect())
 }

@@ -10,6 +10,7 @@ mod steady;
 mod sums;
 mod throughput;
 mod trace;
+mod trips;
 
 use std::time::{Duration, Instant};
 

@@ -3,13 +3,11 @@
 //!
 //! The kinds take turns, with new nodes in each round. One round says little, so the result is the median of their ratios.
 
-use std::time::Duration;
-
 use anyhow::{Result, ensure};
 use bitcoin::Amount;
 use futures::{StreamExt, stream};
 use holdfast_local::{
-    Bitcoind, Deployment, Probe,
+    Bitcoind, Deployment, Gateway, Probe,
     programs::Programs,
     wait::{unanswered, wait_for},
 };
@@ -22,7 +20,7 @@ use holdfast_softhsm_tests::{
 use serde_json::json;
 
 use super::{
-    contest::{self, TUNED, UNTHROTTLED, coin, pay, until_funded},
+    contest::{self, TUNED, UNTHROTTLED, coin, pay, successes, until_funded, until_paid},
     sums::{Measured, Sums, median},
 };
 use crate::{
@@ -36,9 +34,9 @@ const CAPACITY_SAT: u64 = 10_000_000;
 const COIN: Amount = Amount::from_sat(2 * CAPACITY_SAT);
 
 #[derive(Clone, Copy)]
-struct Load {
-    count: u32,
-    amount_msat: u64,
+pub struct Load {
+    pub count: u32,
+    pub amount_msat: u64,
 }
 
 /// Each round makes `HOLDFAST_COUNT` payments of `HOLDFAST_SAT`. From 1,000 sat, each HTLC has an output and a signature.
@@ -82,13 +80,31 @@ async fn beside_lnd() -> Result<()> {
 }
 
 async fn holdfasts(programs: &Programs, load: Load) -> Result<Sums> {
-    let payer = contest::install(programs.clone()).await?;
-    let payee = contest::install(programs.clone()).await?;
+    let payer = Scene::install(contest::builder(), programs.clone()).await?;
+    let payee = Scene::install(contest::builder(), programs.clone()).await?;
+    let gateways = join(&payer, &payee).await?;
+    let mut measured = Measured { programs: Vec::new(), postgres: Vec::new(), hub: None };
+    for (node, gateway) in [&payer, &payee].into_iter().zip(&gateways) {
+        measured.programs.extend([node.leader().await?.0.process(), node.signer().process(), gateway.process()]);
+        measured.postgres.push(node.postgres().process());
+    }
+    let from = Rest::with_role(&gateways[0], "spend", &[])?;
+    let to = Rest::with_role(&gateways[1], "spend", &[])?;
+    let before = [batches(&payer).await?, batches(&payee).await?];
+    let sums = race("Holdfast", &measured, &from, &to, load).await?;
+    let after = [batches(&payer).await?, batches(&payee).await?];
+    let commits = [0, 1].map(|at| (after[at] - before[at]) / f64::from(load.count));
+    println!("    commits for each payment, of the payer and the payee: {commits:.2?}");
+    Ok(sums)
+}
+
+/// Starts two installed nodes, and opens their channels. Returns the payer's gateway and the payee's.
+pub async fn join(payer: &Scene, payee: &Scene) -> Result<[Gateway; 2]> {
     // Each has a bitcoind of its own. The longer chain wins.
     payer.bitcoind().mine(1).await?;
     copy_blocks(payer.bitcoind(), payee.bitcoind(), 1).await?;
     let mut coins = Vec::new();
-    for node in [&payer, &payee] {
+    for node in [payer, payee] {
         node.create_keys().await?;
         node.start_holdfast().await?;
         let wallet = node.leader().await?.1.new_address(v1::NewAddressRequest::default()).await?.into_inner().address;
@@ -113,20 +129,10 @@ async fn holdfasts(programs: &Programs, load: Load) -> Result<Sums> {
 
     let gateways =
         [payer.start_gateway("gateway", UNTHROTTLED).await?, payee.start_gateway("gateway", UNTHROTTLED).await?];
-    let mut measured = Measured { programs: Vec::new(), postgres: Vec::new(), hub: None };
-    for (node, gateway) in [&payer, &payee].into_iter().zip(&gateways) {
+    for node in [payer, payee] {
         until_usable(async || Ok(node.channels().await?.iter().filter(|channel| channel.usable).count())).await?;
-        measured.programs.extend([node.leader().await?.0.process(), node.signer().process(), gateway.process()]);
-        measured.postgres.push(node.postgres().process());
     }
-    let from = Rest::with_role(&gateways[0], "spend", &[])?;
-    let to = Rest::with_role(&gateways[1], "spend", &[])?;
-    let before = [batches(&payer).await?, batches(&payee).await?];
-    let sums = race("Holdfast", &measured, &from, &to, load).await?;
-    let after = [batches(&payer).await?, batches(&payee).await?];
-    let commits = [0, 1].map(|at| (after[at] - before[at]) / f64::from(load.count));
-    println!("    commits for each payment, of the payer and the payee: {commits:.2?}");
-    Ok(sums)
+    Ok(gateways)
 }
 
 async fn lnds(load: Load) -> Result<Sums> {
@@ -159,18 +165,11 @@ async fn lnds(load: Load) -> Result<Sums> {
     race("LND", &measured, &contest::rest(&*payer)?, &contest::rest(&*payee)?, load).await
 }
 
-async fn race(name: &str, measured: &Measured<'_>, from: &Rest, to: &Rest, load: Load) -> Result<Sums> {
-    let first = async || pay(from, to, load.amount_msat).await.map(Probe::Ready).map_err(unanswered);
-    wait_for("the first payment", SOON, first).await?;
+pub async fn race(name: &str, measured: &Measured<'_>, from: &Rest, to: &Rest, load: Load) -> Result<Sums> {
+    until_paid("the first payment", from, to, load.amount_msat, &json!({})).await?;
     let payments = async {
         let payments = stream::iter(0..load.count).map(|_| pay(from, to, load.amount_msat));
-        let outcomes: Vec<Result<Duration>> = payments.buffer_unordered(WORKERS).collect().await;
-        let (paid, failed): (Vec<_>, Vec<_>) = outcomes.into_iter().partition(Result::is_ok);
-        if let Some(Err(first)) = failed.first() {
-            println!("    {} payments of {name} have failed, the first with: {first:#}", failed.len());
-        }
-        ensure!(!paid.is_empty(), "no payment has succeeded");
-        paid.into_iter().collect()
+        successes(name, payments.buffer_unordered(WORKERS).collect::<Vec<_>>().await)
     };
     let mut sums = Sums::default();
     sums.add(measured, payments).await?;

@@ -8,12 +8,12 @@ use std::{
 
 use anyhow::{Result, ensure};
 use futures::future::{join_all, try_join_all};
-use holdfast_local::wait::unanswered;
 use holdfast_softhsm_tests::add_to_configuration;
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::{
-    contest::{Contest, Node, pay},
+    contest::{Contest, Node, pay, successes, until_paid},
     node::AMOUNT_MSAT,
     sums::Sums,
 };
@@ -47,8 +47,7 @@ async fn beside_lnd() -> Result<()> {
             println!("{} with an interval of {interval_ms} ms", ours.name);
             set_interval(&ours.stage, interval_ms).await?;
             for node in &nodes {
-                let payment = async || pay(&node.rest, &node.hub, AMOUNT_MSAT).await.map_err(unanswered);
-                ours.stage.until("a payment", payment, |_| true).await?;
+                until_paid("a payment", &node.rest, &node.hub, AMOUNT_MSAT, &json!({})).await?;
             }
         }
         let (before, mut sums) = (counts().await?, vec![Sums::default(); nodes.len()]);
@@ -87,12 +86,7 @@ async fn one_minute(node: &Node<'_>, rate: u32, offset: Duration) -> Result<Vec<
         let (from, to) = if index.is_multiple_of(2) { (&node.hub, &node.rest) } else { (&node.rest, &node.hub) };
         pay(from, to, AMOUNT_MSAT).await
     };
-    let outcomes = join_all((0..count).map(payment)).await.into_iter();
-    // One failure must not cost the figures of a whole hour.
-    let report = |error: &anyhow::Error| println!("a payment of {} has failed: {error}", node.name);
-    let delays: Vec<_> = outcomes.filter_map(|outcome| outcome.inspect_err(report).ok()).collect();
-    ensure!(!delays.is_empty(), "no payment of {} has succeeded for a minute", node.name);
-    Ok(delays)
+    successes(node.name, join_all((0..count).map(payment)).await)
 }
 
 /// The bytes in a folder. A file may be replaced meanwhile.

@@ -39,7 +39,7 @@ struct Packet {
 async fn of_a_lone_payment() -> Result<()> {
     let (stage, gateway) = contest::start(Programs::find()?).await?;
     let (ours, peer) = (Rest::with_role(&gateway, "spend", &[])?, contest::rest(&*stage.peer)?);
-    contest::fill(&stage, &ours).await?;
+    contest::fill(&peer, &ours).await?;
     // The payer has the preimage a round trip before the money is ours to spend.
     stage.until("a first payment", async || pay(&ours, &peer, AMOUNT_MSAT).await.map_err(unanswered), |_| true).await?;
     for (direction, from, to, subscribes) in [

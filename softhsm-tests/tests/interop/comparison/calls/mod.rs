@@ -40,7 +40,7 @@ async fn beside_lnd() -> Result<()> {
     let nodes = stage.explain(Nodes::connect(&build, &*lnd).await)?;
     let clients = Clients::new(&build, &nodes).await?;
 
-    let mut failures = Vec::new();
+    let mut failures = 0;
     for (age, history) in [("new", History::new(1, 1)?), ("aged", aged)] {
         stage.explain(nodes.add(history).await)?;
         println!("\nThe {age} node: {history:?}");
@@ -54,12 +54,13 @@ async fn beside_lnd() -> Result<()> {
             print_row(call.name, &cells);
             for (way, cell) in Way::ALL.into_iter().zip(cells) {
                 if let Some(Err(error)) = cell {
-                    failures.push(format!("{age} node, {}, {}: {error:#}", call.name, way.title()));
+                    println!("    {}: {error:#}", way.title());
+                    failures += 1;
                 }
             }
         }
     }
-    ensure!(failures.is_empty(), "some calls have failed:\n{}", failures.join("\n"));
+    ensure!(failures == 0, "{failures} cells have failed: each error is below its row");
     Ok(())
 }
 

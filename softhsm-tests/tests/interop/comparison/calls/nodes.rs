@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::table::{Facts, Inputs, Needs, PAYMENT_MSAT, WITHDRAWAL_KEY, WITHDRAWAL_SAT};
 use crate::{
-    comparison::contest::{Build, Node, coin, pay, pay_with, until_funded},
+    comparison::contest::{Build, Node, coin, fill, until_funded, until_paid},
     peer::{Peer, json::list},
     stage::{CAPACITY_SAT, Stage, hash},
 };
@@ -65,10 +65,9 @@ impl<'a> Nodes<'a> {
     async fn open_channel(&self) -> Result<()> {
         let Self { stage, lnd_peer, lnd_id, .. } = self;
         lnd_peer.connect(&stage.our_id, &stage.leader().await?.0.peer_address())?;
-        let request = json!({
-            "node_pubkey_string": stage.our_id, "local_funding_amount": CAPACITY_SAT, "push_sat": CAPACITY_SAT / 2, "target_conf": 6
-        });
-        stage.until("LND to open a channel", async || lnd_peer.post("/v1/channels", request.clone()), |_| true).await?;
+        stage
+            .until("LND to open a channel", async || lnd_peer.open(&stage.our_id, CAPACITY_SAT, true), |()| true)
+            .await?;
         stage.our_funding().await?;
         self.mine(6).await?;
         let usable =
@@ -80,7 +79,9 @@ impl<'a> Nodes<'a> {
         for node_id in [&stage.our_id, lnd_id] {
             stage.knows_policy(&*stage.peer, &channel.short_channel_id, node_id).await?;
         }
-        stage.we_know(&channel.short_channel_id).await
+        stage.we_know(&channel.short_channel_id).await?;
+        // A default node refuses a push. Without a fee limit, LND cannot pay through the hub.
+        fill(&self.lnd.rest, &self.ours.rest).await
     }
 
     /// Gives both nodes this history, on top of the one that they have.
@@ -100,10 +101,11 @@ impl<'a> Nodes<'a> {
         {
             let through =
                 json!({ "last_hop_pubkey": BASE64_STANDARD.encode(hex::decode(node_id)?), "fee_limit_sat": 10 });
+            let direct = json!({});
             let payments = async |_| {
-                pay(&node.hub, &node.rest, PAYMENT_MSAT).await.context("receiving")?;
-                pay(&node.rest, &node.hub, PAYMENT_MSAT).await.context("sending")?;
-                pay_with(&node.hub, &other.rest, PAYMENT_MSAT, through.clone()).await.context("forwarding").map(drop)
+                until_paid("a received payment", &node.hub, &node.rest, PAYMENT_MSAT, &direct).await?;
+                until_paid("a sent payment", &node.rest, &node.hub, PAYMENT_MSAT, &direct).await?;
+                until_paid("a forward", &node.hub, &other.rest, PAYMENT_MSAT, &through).await
             };
             let all = stream::iter(0..history.payments).map(payments).buffer_unordered(WORKERS);
             all.try_collect::<()>().await.with_context(|| node.name.to_owned())?;

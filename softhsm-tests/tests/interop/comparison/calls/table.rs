@@ -205,6 +205,7 @@ fn of_wallet(facts: &Facts) -> Vec<Call<'_>> {
     let utxos = v1::ListUtxosRequest { page_size: UTXO_PAGE, ..Default::default() };
     let transactions = v1::ListTransactionsRequest { page_size: PAGE, ..Default::default() };
     let withdrawal = v1::GetWithdrawalRequest { idempotency_key: WITHDRAWAL_KEY.to_owned() };
+    // It lists only those that have waited for approval, and a default node has none.
     let withdrawals = v1::ListWithdrawalsRequest { page_size: PAGE, ..Default::default() };
     let payout = v1::Payout { address: address.clone(), amount_sat: WITHDRAWAL_SAT, ..Default::default() };
     let quote = v1::QuoteFeeRequest { payouts: vec![payout], confirm_blocks: Some(6), ..Default::default() };
@@ -236,8 +237,8 @@ fn of_wallet(facts: &Facts) -> Vec<Call<'_>> {
         ),
         Call::new("ListWithdrawals").native(
             &format!("wallet withdrawals --limit {PAGE}"),
-            grpc("ListWithdrawals", withdrawals, |it: &v1::ListWithdrawalsResponse| !it.withdrawals.is_empty()),
-            get(&format!("/holdfast/v1/wallet/withdrawals?page_size={PAGE}"), Entries("/withdrawals", 1)),
+            grpc("ListWithdrawals", withdrawals, |it: &v1::ListWithdrawalsResponse| it.withdrawals.is_empty()),
+            get(&format!("/holdfast/v1/wallet/withdrawals?page_size={PAGE}"), Equals("/withdrawals", json!([]))),
         ),
         Call::new("QuoteFee, EstimateFee")
             .native(
