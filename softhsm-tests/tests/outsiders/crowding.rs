@@ -1,8 +1,8 @@
 //! Many forwards, held payments and requests at once, in the ordinary amounts that anybody can afford.
 
-use std::str::FromStr;
+use std::{str::FromStr, time::Duration};
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use holdfast_local::{Counterparty, Outcome, Probe};
 use holdfast_proto::node::v1::{self, PaymentStatus};
 use holdfast_softhsm_tests::{PROMPT, Scene, secret};
@@ -12,6 +12,10 @@ use ldk_node::{
 };
 
 use super::{findings, has_metric};
+
+/// Each commitment of a full channel has over sixty signatures, which takes seconds on a busy machine. A burst of payments
+/// needs dozens of those.
+const BURST: Duration = Duration::from_secs(300);
 
 /// Bob pays alice through us, and she holds what arrives. Returns those hashes, once all others have failed.
 async fn forward_and_hold(scene: &Scene, count: usize, amount_msat: u64) -> Result<Vec<PaymentHash>> {
@@ -95,11 +99,15 @@ async fn p9_waiting_forwards_leave_liquidity_and_a_switch_turns_them_off() {
 async fn p9_a_hubs_channel_holds_sixty_payments_and_its_customers_all_get_invoices() {
     let scene = Scene::with_channels().await.unwrap();
     let (hub, (_, mut client)) = (scene.bob(), scene.leader().await.unwrap());
-    let mut held = Vec::new();
+    // Each step is taken for all payments before the next, so that they share commitments.
+    let mut invoices = Vec::new();
     for _ in 0..60 {
         let request = v1::CreateInvoiceRequest { amount_msat: Some(1_000_000), hold: true, ..Default::default() };
-        let invoice = client.create_invoice(request).await.unwrap().into_inner();
-        held.push((hub.pay(&invoice.invoice).await.unwrap(), invoice.payment_hash));
+        invoices.push(client.create_invoice(request).await.unwrap().into_inner());
+    }
+    let mut hashes = Vec::new();
+    for invoice in &invoices {
+        hashes.push(hub.pay(&invoice.invoice).await.unwrap());
     }
     let all_held = async || {
         let request = v1::ListPaymentsRequest { page_size: 100, ..Default::default() };
@@ -107,11 +115,13 @@ async fn p9_a_hubs_channel_holds_sixty_payments_and_its_customers_all_get_invoic
         let count = payments.iter().filter(|payment| payment.status() == PaymentStatus::Held).count();
         Ok(Probe::when(count == 60, (), || format!("{count} are held")))
     };
-    scene.wait_for("60 held payments", PROMPT, all_held).await.unwrap();
+    scene.wait_for("60 held payments", BURST, all_held).await.unwrap();
     assert!(findings(&scene, "channel-slots")[0].ends_with("60 of its 64 inbound HTLC slots are in use"));
-    for (hash, payment_hash) in held {
-        client.cancel_invoice(v1::CancelInvoiceRequest { payment_hash }).await.unwrap();
-        assert!(matches!(hub.outcome(hash, PROMPT).await.unwrap(), Outcome::Failed { .. }));
+    for invoice in invoices {
+        client.cancel_invoice(v1::CancelInvoiceRequest { payment_hash: invoice.payment_hash }).await.unwrap();
+    }
+    for hash in hashes {
+        assert!(matches!(hub.outcome(hash, BURST).await.unwrap(), Outcome::Failed { .. }));
     }
     scene.in_flight(0).await.unwrap();
 
@@ -133,14 +143,18 @@ async fn pay_at_once(scene: &Scene, payer: &Counterparty, offer: Offer, count: u
             ldk_node::Event::PaymentFailed { payment_id, payment_hash: Some(_), .. } => *payment_id,
             _ => None,
         };
-        let invoiced: Vec<_> = payer.events().iter().filter_map(ended).filter(|id| ids.contains(id)).collect();
+        let events = payer.events();
+        let unanswered =
+            events.iter().find(|event| matches!(event, ldk_node::Event::PaymentFailed { payment_hash: None, .. }));
+        ensure!(unanswered.is_none(), "a request has got no invoice: {unanswered:?}");
+        let invoiced: Vec<_> = events.iter().filter_map(ended).filter(|id| ids.contains(id)).collect();
         let paid = ids.iter().filter_map(|id| node.payment(id));
         let paid = paid.filter(|payment| payment.status == ldk_node::payment::PaymentStatus::Succeeded).count();
         Ok(Probe::when(invoiced.len() == count && paid >= 64, (), || {
             format!("{} invoices, {paid} paid", invoiced.len())
         }))
     };
-    scene.wait_for("an invoice for each request", 2 * PROMPT, answered).await
+    scene.wait_for("an invoice for each request", BURST, answered).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
