@@ -173,14 +173,18 @@ impl Scene {
         if invoice.get_payee_pub_key() != self.node_id().await? {
             return Ok(());
         }
-        let direction = v1::PaymentDirection::Inbound.into();
-        let request = v1::GetPaymentRequest { payment_id: hash.to_string(), direction, ..Default::default() };
         let is_collected = async || {
-            let ask = async |mut client: Client| client.get_payment(request.clone()).await;
-            let payment = self.operator().ask("a payment to us", PROMPT, ask).await?;
+            let payment = self.inbound_payment(&hash.to_string()).await?;
             Ok(Probe::when(payment.status() == v1::PaymentStatus::Succeeded, (), || format!("{payment:?}")))
         };
         self.wait_for("our node to collect a payment", PROMPT, is_collected).await
+    }
+
+    async fn inbound_payment(&self, payment_hash: &str) -> Result<v1::Payment> {
+        let direction = v1::PaymentDirection::Inbound.into();
+        let request = v1::GetPaymentRequest { payment_id: payment_hash.into(), direction, ..Default::default() };
+        let ask = async |mut client: Client| client.get_payment(request.clone()).await;
+        self.operator().ask("a payment to us", PROMPT, ask).await
     }
 
     /// Settles a hold invoice, and waits only until the claim is committed. `SettleInvoice` would also wait for the payer,
@@ -189,8 +193,8 @@ impl Scene {
         let (_, mut client) = self.leader().await?;
         let request = v1::SettleInvoiceRequest { payment_hash: payment_hash.into(), preimage: preimage.into() };
         let is_claimed = async || {
-            let payment = self.payments().await?.into_iter().find(|it| it.payment_hash == payment_hash);
-            Ok(Probe::when(payment.as_ref().is_some_and(|it| it.preimage_released), (), || format!("{payment:?}")))
+            let payment = self.inbound_payment(payment_hash).await?;
+            Ok(Probe::when(payment.preimage_released, (), || format!("{payment:?}")))
         };
         tokio::select! {
             answer = client.settle_invoice(request) => answer.map(drop).context("settling a hold invoice"),

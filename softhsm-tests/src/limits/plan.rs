@@ -108,8 +108,8 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// Returns one round for each limit, in a random order.
-    pub fn each_limit(&mut self) -> Vec<Round> {
+    /// Returns one round for each limit, in a random order, and then `more_rounds` of any kind.
+    pub fn each_limit(&mut self, more_rounds: u64) -> Vec<Round> {
         let slots = |payer| Burst { payer, count: 70, size: Size::Ordinary, is_held: true };
         let dust = Burst { payer: self.side(), count: 40, size: Size::Dust, is_held: true };
         let mut rounds: Vec<_> = [Side::We, Side::Peer].map(|side| self.last_payment(side)).into();
@@ -121,6 +121,7 @@ impl Plan {
         let (after_pieces, event) = (self.random.usize(4..=7), Event::Absence(NIGHT));
         rounds.push(Round { crossing: vec![deposit], after_pieces, event, ..Round::IDLE });
         self.random.shuffle(&mut rounds);
+        rounds.extend((0..more_rounds).map(|_| self.any()));
         rounds
     }
 

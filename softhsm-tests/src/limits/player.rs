@@ -34,7 +34,8 @@ const LEFT_MSAT: u64 = 60_000_000;
 
 /// Plays the history of a seed. The node and the partner have coins, and no channel. Returns how many rounds it has played.
 ///
-/// With a `length` of 1, there is one spike. A longer history has two, and that many more rounds before and after each.
+/// With a `length` of 1, there is one spike. A longer history has two, and that many more rounds before and after each. A
+/// `length` of 0 is like 1, but after the spike it leaves out the rounds that fill a channel, which take the most time.
 pub async fn play(
     scene: &Scene,
     mut market: Market<'_>,
@@ -57,10 +58,14 @@ pub async fn play(
     };
     player.tell(&format!("{funders:?}, with a delay of {delay:?}"));
     player.connect().await?;
-    player.play_each_limit(length - 1).await?;
-    for floor in if length == 1 { vec![170] } else { vec![player.plan.random.u64(10..=90), 170] } {
+    let more_rounds = length.saturating_sub(1);
+    let rounds = player.plan.each_limit(more_rounds);
+    player.play_all(&rounds).await?;
+    for floor in if length <= 1 { vec![170] } else { vec![player.plan.random.u64(10..=90), 170] } {
         player.spike(&mut market, floor).await?;
-        player.play_each_limit(length - 1).await?;
+        let mut rounds = player.plan.each_limit(more_rounds);
+        rounds.retain(|round| length > 0 || round.filling.is_none());
+        player.play_all(&rounds).await?;
     }
     player.check_closes_between_rounds().await?;
     player.tell(&format!("{:?}", player.tally));
@@ -109,12 +114,10 @@ struct Tally {
 }
 
 impl Player<'_> {
-    async fn play_each_limit(&mut self, more_rounds: u64) -> Result<()> {
-        let mut rounds = self.plan.each_limit();
-        rounds.extend((0..more_rounds).map(|_| self.plan.any()));
+    async fn play_all(&mut self, rounds: &[Round]) -> Result<()> {
         let before = self.tally.withdrawals;
         for round in rounds {
-            self.play(&round).await?;
+            self.play(round).await?;
         }
         // The judge accepts any failed payment, so a node that sends nothing would satisfy it.
         ensure!(self.tally.withdrawals > before, "no withdrawal has succeeded at a floor of {} sat/vB", self.floor);

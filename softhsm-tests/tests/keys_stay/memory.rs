@@ -206,7 +206,7 @@ fn is_in(hay: &[Region], needle: &Needle) -> bool {
     })
 }
 
-/// All readable memory of a process.
+/// All readable memory of a process, except the code that it has mapped from files and cannot write to.
 fn memory(pid: u32) -> Vec<Region> {
     let maps = fs::read_to_string(format!("/proc/{pid}/smaps")).expect("a running process");
     let memory =
@@ -220,7 +220,8 @@ fn memory(pid: u32) -> Vec<Region> {
             let special = line.ends_with("[vvar]") || line.ends_with("[vsyscall]") || line.ends_with("[vvar_vclock]");
             let rights = fields.next().unwrap();
             let [from, to] = [from, to].map(|address| u64::from_str_radix(address, 16).unwrap());
-            readable = (rights.starts_with('r') && !special).then_some(from..to);
+            let is_code = rights == "r-xp" && line.contains('/');
+            readable = (rights.starts_with('r') && !special && !is_code).then_some(from..to);
         } else if first == "VmFlags:"
             && let Some(range) = readable.take()
         {

@@ -35,9 +35,14 @@ async fn p6_the_signer_brings_everything_home_without_replicas() {
     let to_bob = outpoint(&with_bob.funding_outpoint).unwrap();
     let closes_alice = scene.unconfirmed_spender("the close of alice's channel", to_alice).await.unwrap();
     let closes_bob = scene.unconfirmed_spender("the close of bob's channel", to_bob).await.unwrap();
-    // Few blocks at first, because the payment must be claimed in time. Then only the peers' delay is left.
+    // Larger by our fee of 1 sat.
+    let incoming = output_of(&closes_alice, held.amount_sat + 1);
+    // Few blocks at first, because the payment must be claimed in time. Then only the peers' delay of 144 blocks is left.
     for round in 0.. {
-        scene.bitcoind().mine(if round < 3 { 12 } else { 72 }).await.unwrap();
+        // Unlike `is_unspent`, this also sees a claim in the mempool.
+        let output = [incoming.txid.to_string().into(), incoming.vout.into()];
+        let is_claimed = scene.bitcoind().rpc("gettxout", &output).await.unwrap().is_null();
+        scene.bitcoind().mine(if is_claimed { 150 } else { 12 }).await.unwrap();
         let said = rescue(&scene).unwrap();
         if said.contains("Nothing is left to do") {
             break;
@@ -57,8 +62,7 @@ async fn p6_the_signer_brings_everything_home_without_replicas() {
     let coins = scene.utxos().await.unwrap();
     assert!(coins.iter().all(|coin| !coin.outpoint.starts_with(&taproot.to_string())), "{coins:?}");
     let ledger = Ledger::read(&scene, &[&closes_alice, &closes_bob], &[], &coins, since).await.unwrap();
-    // Larger by our fee of 1 sat.
-    let (_, ours) = ledger.spender(output_of(&closes_alice, held.amount_sat + 1)).unwrap();
+    let (_, ours) = ledger.spender(incoming).unwrap();
     assert!(ours, "the payment from alice must be ours");
     let taken = |commitment: &Transaction| -> (i64, i64) {
         let outputs = ledger.outputs(commitment).into_iter().filter(|(_, taker)| *taker == Some(true));

@@ -11,6 +11,11 @@ use holdfast_softhsm_tests::{
 
 #[test]
 fn p7_a_busy_channel_never_closes_by_our_fault() {
+    for_each_seed("limits", async |seed, _| history(seed, 0).await.unwrap());
+}
+
+#[test]
+fn p7_a_channel_that_fills_up_after_a_spike_never_closes_by_our_fault() {
     for_each_seed("limits", async |seed, length| history(seed, length).await.unwrap());
 }
 

@@ -20,6 +20,16 @@ pub fn record(scene: &Scene) -> Result<()> {
 
 #[test]
 fn p8_the_folder_of_each_release_gets_only_new_certificates() -> Result<()> {
+    renew_each_release("renews edits_stay")
+}
+
+#[test]
+fn p8_the_machine_of_each_release_passes_every_check_of_a_renewal() -> Result<()> {
+    renew_each_release("")
+}
+
+/// `checks` names those of `test-install.sh` to run. If it is empty, all run.
+fn renew_each_release(checks: &str) -> Result<()> {
     let mut renewed = 0;
     for entry in fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/upgrades/fixtures"))? {
         let archive = entry?.file_name().display().to_string();
@@ -28,7 +38,7 @@ fn p8_the_folder_of_each_release_gets_only_new_certificates() -> Result<()> {
         fixture::unpack(name, folder.path())?;
         // The fixtures of the first two releases lack this folder.
         if folder.path().join("init").exists() {
-            renews_only_the_certificates(folder.path()).context(archive)?;
+            renews_only_the_certificates(folder.path(), checks).context(archive)?;
             renewed += 1;
         }
     }
@@ -36,7 +46,7 @@ fn p8_the_folder_of_each_release_gets_only_new_certificates() -> Result<()> {
     Ok(())
 }
 
-fn renews_only_the_certificates(here: &Path) -> Result<()> {
+fn renews_only_the_certificates(here: &Path, checks: &str) -> Result<()> {
     let [then, now] = ["init/then", "init/out/localhost"].map(|name| here.join(name).display().to_string());
     Launch::new("cp", ["-a", &now, &then]).run()?;
     fs::remove_dir_all(here.join("init/out/authority/issued"))?;
@@ -62,7 +72,7 @@ fn renews_only_the_certificates(here: &Path) -> Result<()> {
         assert_eq!(fs::read_to_string(format!("{then}/{file}"))?, fs::read_to_string(format!("{now}/{file}"))?);
     }
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../node/cli/src/commands/init/test-install.sh");
-    Launch::new(script, [then, now]).run().map(drop)
+    Launch::new(script, [then, now]).env("HOLDFAST_CHECKS", checks).run().map(drop)
 }
 
 /// Leaves out the tables with the switches that today's replica ignores, and that `init` writes for a rollback.

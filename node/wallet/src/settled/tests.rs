@@ -335,11 +335,18 @@ impl World {
 
 #[test]
 fn a_move_changes_no_answer() {
-    // `PROPTEST_CASES` and `PROPTEST_RNG_SEED` search further.
-    let mut config = Config { failure_persistence: None, ..Config::default() };
-    if config.rng_seed == RngSeed::Random {
-        (config.rng_seed, config.cases) = (RngSeed::Fixed(1), 60);
-    }
+    compare_histories(60, RngSeed::Fixed(1));
+}
+
+/// `PROPTEST_CASES` and `PROPTEST_RNG_SEED` search further.
+#[test]
+fn a_move_changes_no_answer_in_many_histories() {
+    let config = Config::default();
+    compare_histories(config.cases, config.rng_seed);
+}
+
+fn compare_histories(cases: u32, rng_seed: RngSeed) {
+    let config = Config { cases, rng_seed, failure_persistence: None, ..Config::default() };
     let covered = RefCell::new(BTreeSet::new());
     let run = TestRunner::new(config).run(&vec((0..23u8, 0..420usize), 20..70), |steps| {
         let mut world = World::new();

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # test-install.sh FIRST RENEWED [HOLDFAST]: runs the install.sh of two folders `localhost` of one node, under a scratch root.
 # The second has new certificates. With the path of the program `holdfast`, it runs all checks. The services are simulated;
-# `make package-test` runs real ones.
+# `make package-test` runs real ones. HOLDFAST_CHECKS names the only checks to run.
 set -Eeuo pipefail
 
 enter_scratch_root() {
@@ -12,6 +12,7 @@ enter_scratch_root() {
   cp "$0" "$root/test"
   cd "$root"
   [ -z "${3:-}" ] || touch all
+  echo "${HOLDFAST_CHECKS:-}" >chosen
   touch holdfast
   # These need Postgres, Prometheus and a real signer.
   rm -f {first,renewed}/{creates-database,monitor.toml,creates-pins}
@@ -247,6 +248,7 @@ checks=(edits_stay edits_stay_without_a_record a_new_description_reaches_only_un
   a_change_that_nothing_reviews_counts_as_weaker only_moving_the_seed_changes_its_custody
   no_step_of_the_authority_is_skipped_unless_you_say_so only_aws_and_vault_get_the_daily_check
   others_read_no_role_id_in_a_kept_file_or_a_backup)
+[ -z "$(</chosen)" ] || read -ra checks </chosen
 check='the first install'
 /first/install.sh &>/said
 [ "$(cat /first/signer/*.key)" != "$(cat /renewed/signer/*.key)" ]
