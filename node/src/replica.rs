@@ -225,8 +225,6 @@ impl Replica {
     }
 
     /// Stands by, leads, and returns after a handover. Aborts the process if the replica loses the lead.
-    ///
-    /// Boxed to save build time: a program that awaits an unboxed future compiles all of it again, LDK included.
     pub fn run(self: &Arc<Self>) -> BoxFuture<'static, Result<HandedOver, ReplicaError>> {
         let this = self.clone();
         progress::set_loading(true);

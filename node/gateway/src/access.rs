@@ -191,10 +191,6 @@ impl Access {
         let outage = Outage::default();
         loop {
             tick::next(LOOK).await;
-            // The first revocation creates it.
-            if matches!(folder.try_exists(), Ok(false)) {
-                continue;
-            }
             let folder = folder.to_owned();
             let loaded = spawn_blocking(move || revoked::load(&folder)).await;
             match loaded.unwrap_or_else(|error| Err(error.to_string())) {

@@ -22,25 +22,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns once there is nothing left to note.
 pub async fn follow_precautions(core: Arc<SignerCore>) {
     let outage = Outage::default();
-    let mut commits = core.commits();
     loop {
-        commits.mark_unchanged();
-        let (seen, noting) = (core.precautions_taken(), Arc::clone(&core));
-        let has_failed = match task::spawn_blocking(move || noting.note_precautions()).await {
+        let core = Arc::clone(&core);
+        match task::spawn_blocking(move || core.note_precautions()).await {
             Ok(Ok(true)) | Err(_) => return,
-            Ok(Ok(false)) => false,
-            Ok(Err(error)) => {
-                if outage.failed() {
-                    tracing::warn!(%error, "cannot note the seed's backup or the watchtower reserve yet");
-                }
-                true
+            Ok(Err(error)) if outage.failed() => {
+                tracing::warn!(%error, "cannot note the seed's backup or the watchtower reserve yet");
             }
-        };
-        tick::next(POLL_INTERVAL).await;
-        // Each self-test commits, so a note that expires is renewed in time.
-        while !has_failed && matches!(commits.has_changed(), Ok(false)) && core.precautions_taken() == seen {
-            tick::next(POLL_INTERVAL).await;
+            Ok(_) => {}
         }
+        tick::next(POLL_INTERVAL).await;
     }
 }
 
@@ -65,11 +56,6 @@ impl SignerCore {
             self.note_reserve()?;
         }
         Ok(!self.seed_lacks_backup() && !self.awaits_reserve())
-    }
-
-    /// Returns the backup's status and the reserve's amount, which are all that the notes depend on outside the guard.
-    fn precautions_taken(&self) -> (Option<BackupStatus>, i64) {
-        (self.data_dir.as_deref().and_then(BackupStatus::read), self.metrics.watch.reserve.get())
     }
 
     fn note_backup(&self) -> Result<(), Error> {
