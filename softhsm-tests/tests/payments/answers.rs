@@ -2,11 +2,13 @@
 
 use std::time::SystemTime;
 
-use holdfast_local::{Outcome, Probe};
+use holdfast_local::{Counterparty, Outcome, Probe};
 use holdfast_proto::node::v1;
 use holdfast_softhsm_tests::{BRIEF, PROMPT, Scene};
 use ldk_node::lightning_invoice::{Bolt11InvoiceDescription, Description};
-use ldk_node::lightning_types::payment::PaymentHash;
+use ldk_node::lightning_types::payment::{PaymentHash, PaymentPreimage};
+
+use super::once::keysend;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn p5_answers_are_final() {
@@ -83,10 +85,18 @@ async fn our_own_invoice_is_settled_once_on_request(scene: &Scene) {
 
 /// Two payments wait for the database, through a takeover. One invoice expires meanwhile.
 async fn a_payment_that_is_delayed_past_the_expiry_is_returned(scene: &Scene) {
-    let (lasting, lasting_hash) = create(scene, &[]);
+    // The leader needs no query for the first payment of an invoice that it has made. A refused keysend is that payment.
+    let spoil = async |payer: &Counterparty, preimage: [u8; 32]| {
+        assert!(!keysend(scene, payer, PaymentPreimage(preimage)).await, "a keysend has paid an open invoice");
+    };
+    let (of_lasting, of_brief) = ([0xa1; 32], [0xa2; 32]);
+    let (lasting, lasting_hash) = create(scene, &["--preimage", &hex::encode(of_lasting)]);
+    spoil(scene.alice(), of_lasting).await;
     let database = scene.postgres().client().await.unwrap();
-    let (brief, brief_hash) = create(scene, &["--expiry", &format!("{}s", BRIEF.as_secs())]);
+    let expiry = format!("{}s", BRIEF.as_secs());
+    let (brief, brief_hash) = create(scene, &["--expiry", &expiry, "--preimage", &hex::encode(of_brief)]);
     let expired_at = SystemTime::now() + BRIEF;
+    spoil(scene.bob(), of_brief).await;
     database.batch_execute("BEGIN; LOCK holdfast.payments").await.unwrap();
     let late = scene.alice().pay(&brief).await.unwrap();
     let in_time = scene.bob().pay(&lasting).await.unwrap();

@@ -56,7 +56,7 @@ async fn p5_a_hash_is_paid_once_and_the_node_always_starts() {
 }
 
 /// Whether a keysend with this preimage succeeds.
-async fn keysend(scene: &Scene, from: &Counterparty, preimage: PaymentPreimage) -> bool {
+pub(super) async fn keysend(scene: &Scene, from: &Counterparty, preimage: PaymentPreimage) -> bool {
     let (ours, hash) = (scene.node_id().await.unwrap(), PaymentHash::from(preimage));
     let earlier = from.outcomes(hash).len();
     block_in_place(|| {
