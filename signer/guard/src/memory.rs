@@ -81,6 +81,8 @@ struct State {
     commits: watch::Sender<()>,
     /// The latest commits that this signer has made marks of, unless the records were damaged since. `head` follows them.
     issued: VecDeque<Mark>,
+    /// The last commit that became `head` by a search. The writer may never load it, so later commits do not imply it.
+    found: Option<Mark>,
     /// A commit that a mark proves. The writer looks for it in the store.
     shown: Option<Mark>,
     /// The store did not answer the last attempt, or has not answered for a long time.
@@ -188,6 +190,7 @@ impl Memory {
             head,
             commits: watch::Sender::new(()),
             issued: VecDeque::new(),
+            found: None,
             shown: None,
             away: false,
             damage: None,
@@ -301,7 +304,7 @@ impl Memory {
     pub(super) fn issue(&self) -> Mark {
         let mut state = self.lock();
         let head = state.head;
-        if state.damage.is_none() && state.issued.back() != Some(&head) {
+        if state.damage.is_none() && state.found != Some(head) && state.issued.back() != Some(&head) {
             if state.issued.len() == ISSUED_MARKS {
                 state.issued.pop_front();
             }
@@ -511,6 +514,9 @@ impl Memory {
         let mut state = self.lock();
         if state.shown == Some(mark) {
             state.shown = None;
+        }
+        if mark.0 > state.head.0 {
+            state.found = Some(mark);
         }
         state.advance(mark);
     }
