@@ -366,7 +366,7 @@ impl Guard {
     /// A proof of the newest commit. If the store loses that commit later, [`Self::show_mark`] notices. The mark is never
     /// older than one that was shown to this signer.
     pub fn mark(&self) -> Result<Vec<u8>, StoreError> {
-        let (number, mac) = self.memory.issue();
+        let (number, mac) = self.memory.head();
         self.sealer.seal(Kind::Mark, number, &mac)
     }
 

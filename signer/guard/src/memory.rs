@@ -4,7 +4,7 @@
 //! are not durable are undone, and their callers decide again.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet},
     mem,
     sync::Arc,
     thread::{self, ThreadId},
@@ -36,9 +36,6 @@ const READERS_WAIT: Duration = Duration::from_millis(500);
 
 /// A decision without priority is abandoned after this time. Its caller has given up long before.
 const LONGEST_DECISION: Duration = Duration::from_secs(30);
-
-/// A leader shows a mark about a second after it has got it. Meanwhile, it may have asked for a few more.
-const ISSUED_MARKS: usize = 16;
 
 pub(super) struct Memory {
     state: Mutex<State>,
@@ -79,10 +76,6 @@ struct State {
     head: Mark,
     /// Tells when `head` advances, or `damage` ends.
     commits: watch::Sender<()>,
-    /// The latest commits that this signer has made marks of, unless the records were damaged since. `head` follows them.
-    issued: VecDeque<Mark>,
-    /// The last commit that became `head` by a search. The writer may never load it, so later commits do not imply it.
-    found: Option<Mark>,
     /// A commit that a mark proves. The writer looks for it in the store.
     shown: Option<Mark>,
     /// The store did not answer the last attempt, or has not answered for a long time.
@@ -189,8 +182,6 @@ impl Memory {
             window: (Instant::now(), 0),
             head,
             commits: watch::Sender::new(()),
-            issued: VecDeque::new(),
-            found: None,
             shown: None,
             away: false,
             damage: None,
@@ -300,23 +291,9 @@ impl Memory {
         self.wait_for(patience, |state| state.next.test = true)
     }
 
-    /// Returns the newest durable commit, for a mark.
-    pub(super) fn issue(&self) -> Mark {
-        let mut state = self.lock();
-        let head = state.head;
-        if state.damage.is_none() && state.found != Some(head) && state.issued.back() != Some(&head) {
-            if state.issued.len() == ISSUED_MARKS {
-                state.issued.pop_front();
-            }
-            state.issued.push_back(head);
-        }
-        head
-    }
-
-    /// Looks in the store for a commit that a mark proves, unless it is of this signer's own history. A store that has lost
-    /// such a commit has lost the newest one too, and each read and each commit checks for that.
+    /// Looks in the store for a commit that a mark proves.
     pub(super) fn show(&self, mark: Mark, patience: Duration) -> Result<(), Error> {
-        if mark == self.head() || self.lock().issued.contains(&mark) {
+        if mark == self.head() {
             return Ok(());
         }
         self.wait_for(patience, |state| {
@@ -501,7 +478,6 @@ impl Memory {
             tracing::error!(why, "the guard's records cannot be trusted: signing only to recover our funds");
         }
         state.damage = Some(why);
-        state.issued.clear();
         state.keep_announced();
     }
 
@@ -514,9 +490,6 @@ impl Memory {
         let mut state = self.lock();
         if state.shown == Some(mark) {
             state.shown = None;
-        }
-        if mark.0 > state.head.0 {
-            state.found = Some(mark);
         }
         state.advance(mark);
     }

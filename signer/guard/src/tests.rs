@@ -225,18 +225,6 @@ fn a_mark_is_checked_although_a_commit_is_waiting() {
     assert_eq!(rule(guard.step(&ID, &sign(0, 1))), "guard-behind");
 }
 
-/// The store loses another signer's commit after the search for it, and before this signer has loaded it.
-#[test]
-fn a_mark_that_was_only_passed_on_is_searched_for_again() {
-    let guard = guard(&in_memory());
-    guard.memory.found((3, [9; 32]));
-    let passed_on = guard.mark().unwrap();
-    (0..10).for_each(|_| guard.self_test().unwrap());
-    assert!(guard.memory.head().0 > 3);
-    guard.show_mark(&passed_on).unwrap();
-    assert_eq!(rule(guard.step(&ID, &register())), "guard-behind");
-}
-
 #[test]
 fn a_commit_is_announced_and_a_read_is_not() {
     let guard = guard(&in_memory());

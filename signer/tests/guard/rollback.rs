@@ -1,12 +1,6 @@
 //! A store that has lost commits or records: signers notice it, sign only to claim our funds, and can recover.
 
-use std::{
-    sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering},
-    },
-    time::Duration,
-};
+use std::{sync::Arc, time::Duration};
 
 use holdfast_signer::{
     guard::{Commit, Entry, Guard, GuardStore, Name, Page, Subject, accept_loss},
@@ -16,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::{
     asks::{Answer, Ask, broadcast, claim, close, key, keys_id, open, opened, register, release, sign, try_open},
-    shared::{Fault, Operation, Shared},
+    shared::Shared,
     suite::{Place, damaged},
 };
 
@@ -198,32 +192,6 @@ fn p5_running_signers_notice_a_rollback_and_its_end() {
         signer.self_test().expect("the newest copy is back");
         done(signer, [Ask::step(0, sign(1, 0))]);
     }
-}
-
-/// Under load, each heartbeat shows a mark that is a few commits old.
-#[test]
-fn a_signer_searches_only_for_marks_of_others_and_still_notices_the_loss_of_its_own() {
-    let (shared, searches) = (Shared::new(), Arc::new(AtomicUsize::new(0)));
-    let counted = Arc::clone(&searches);
-    let signer = open(shared.connect(move |operation| {
-        counted.fetch_add(usize::from(operation == Operation::Journal), Ordering::SeqCst);
-        Fault::None
-    }));
-    done(&signer, opened(0));
-    let (old, of_another) = (shared.commits(), open(shared.reliable()).mark().unwrap());
-    done(&signer, [Ask::step(0, release(0))]);
-    let own = signer.mark().unwrap();
-    done(&signer, [Ask::step(0, release(0))]);
-
-    let before = searches.load(Ordering::SeqCst);
-    signer.show_mark(&own).unwrap();
-    assert_eq!(searches.load(Ordering::SeqCst), before);
-    signer.show_mark(&of_another).unwrap();
-    assert_eq!(searches.load(Ordering::SeqCst), before + 1);
-
-    shared.replace(old);
-    signer.show_mark(&own).unwrap();
-    assert_eq!(Ask::step(0, sign(1, 0)).to(&signer, 0), refused("guard-behind"));
 }
 
 /// The leader may die before the guard is repaired. Its successor can still claim money, at any signer.
