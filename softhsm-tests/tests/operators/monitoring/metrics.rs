@@ -69,7 +69,7 @@ pub async fn metrics_match_the_node(scene: &Scene) -> Result<()> {
         ("holdfast_part_up{part=\"bitcoind\"}", 1),
         ("holdfast_balance_sat{where=\"lightning\"}", balance.lightning_sat),
         ("holdfast_liquidity_msat{direction=\"outbound\"}", balance.lightning_outbound_msat),
-        ("holdfast_payments_total{direction=\"outbound\",outcome=\"succeeded\"}", 1),
+        ("holdfast_payments_total{direction=\"outbound\",outcome=\"succeeded\"}", 2),
         ("holdfast_payments_total{direction=\"inbound\",outcome=\"succeeded\"}", 1),
     ] {
         let line = format!("{name} {value}");

@@ -27,8 +27,11 @@ async fn monitoring_matches_the_documentation() {
     let prometheus = scene.explain(prometheus::Prometheus::start(&scene, &gateway).await).unwrap();
 
     let alice = scene.alice();
-    scene.pay(&alice.invoice(1_500_000, "seen from outside").await.unwrap()).await.unwrap();
+    scene.pay(&alice.invoice(1_500_000, "the term's first signature").await.unwrap()).await.unwrap();
     scene.receive(scene.bob(), 2_000_000).await.unwrap();
+    // An HTLC that waits for its channel is signed outside of its call's trace.
+    scene.balances().await.unwrap();
+    scene.pay(&alice.invoice(1_500_000, "seen from outside").await.unwrap()).await.unwrap();
     scene.explain(traces::one_trace_covers_pay_commit_and_signer(&scene, &collector).await).unwrap();
 
     scene

@@ -11,9 +11,9 @@ use super::collector::{Collector, Seen};
 /// The programs export spans every five seconds.
 const EXPORTED: Duration = Duration::from_secs(40);
 
-/// The call that serves all channels after a commit. A channel's first signature in a term has a call of its own.
+/// The call that serves all channels after a commit. A channel's first signature in a term has a call of its own, which
+/// LDK may make outside of the trace.
 const SIGNED: &str = "advance";
-const SIGNED_ALONE: &str = "sign_counterparty_commitment";
 
 /// Each span is the parent of the one before it: the API call, the commit that it waits for, and the signature of the
 /// peer's commitment in the replica and in the signer.
@@ -46,9 +46,7 @@ pub async fn one_trace_covers_pay_commit_and_signer(scene: &Scene, collector: &C
 
 fn whole(seen: &[Seen]) -> bool {
     let by_id: HashMap<&[u8], &Seen> = seen.iter().map(|seen| (&seen.span.span_id[..], seen)).collect();
-    let is = |seen: &Seen, (program, name): (&str, &str)| {
-        seen.program == program && (seen.span.name == name || name == SIGNED && seen.span.name == SIGNED_ALONE)
-    };
+    let is = |seen: &Seen, (program, name): (&str, &str)| seen.program == program && seen.span.name == name;
     seen.iter().filter(|last| is(last, CHAIN[0])).any(|last| {
         let parent = |span: &Seen| by_id.get(&span.span.parent_span_id[..]).copied();
         let chain: Vec<&Seen> = std::iter::successors(Some(last), |span| parent(span)).collect();
