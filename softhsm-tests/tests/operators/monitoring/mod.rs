@@ -32,6 +32,8 @@ async fn monitoring_matches_the_documentation() {
     // An HTLC that waits for its channel is signed outside of its call's trace.
     scene.balances().await.unwrap();
     scene.pay(&alice.invoice(1_500_000, "seen from outside").await.unwrap()).await.unwrap();
+    // The liquidity changes until the HTLC has gone, and the metrics are compared with it below.
+    scene.balances().await.unwrap();
     scene.explain(traces::one_trace_covers_pay_commit_and_signer(&scene, &collector).await).unwrap();
 
     scene
