@@ -20,6 +20,8 @@ use super::{super::RETRY, Asker, Fetched, Receipts};
 const DEMAND_LASTS: Duration = Duration::from_secs(24 * 3600);
 const FIRST_RETRY: Duration = Duration::from_millis(10);
 const LONGEST_RETRY: Duration = Duration::from_secs(3);
+/// While no receipt is awaited, only a deposit adds one. This look is a watchdog, and notices that the demand has lapsed.
+const IDLE_LOOK: Duration = Duration::from_secs(30);
 
 impl Receipts {
     /// Runs until dropped.
@@ -121,13 +123,24 @@ impl Schedule {
 
     fn next_due(&self) -> Instant {
         let now = Instant::now();
-        self.0.values().map(|asked| asked.next).min().unwrap_or(now + LONGEST_RETRY).max(now + FIRST_RETRY)
+        self.0.values().map(|asked| asked.next).min().unwrap_or(now + IDLE_LOOK).max(now + FIRST_RETRY)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn the_collector_rests_only_while_no_receipt_is_awaited() {
+        let mut schedule = Schedule::default();
+        let now = Instant::now();
+        schedule.take_due(vec![[1; 32], [2; 32]], now);
+        schedule.forget(&[[1; 32]]);
+        assert_eq!(schedule.next_due(), now + FIRST_RETRY);
+        schedule.forget(&[[2; 32]]);
+        assert_eq!(schedule.next_due(), now + IDLE_LOOK);
+    }
 
     #[test]
     fn a_new_payment_comes_first_and_no_late_one_is_ever_given_up() {
