@@ -13,12 +13,12 @@ use holdfast_proto::{
 use tokio::{
     sync::{Notify, watch},
     task::{block_in_place, spawn_blocking},
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{sleep, timeout},
 };
 
 /// How long a gateway's question waits for the signers.
 const SIGNER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often to look for a new block if no gateway asks.
+/// How often to look whether the wallet has reached bitcoind's tip, if no gateway asks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The least and the most time until the next attempt, if the signers are away or behind.
 const SHORTEST_RETRY: Duration = Duration::from_millis(200);
@@ -61,13 +61,24 @@ impl Tip {
                     Err(error) => tracing::debug!(%error, "cannot get a signed tip"),
                 }
             }
-            if includes(self.newest().as_ref(), wallet) {
+            let is_current = includes(self.newest().as_ref(), wallet);
+            if is_current {
                 pause = POLL_INTERVAL;
             } else {
                 pause = LONGEST_RETRY.min(2 * pause);
                 sleep(SHORTEST_RETRY).await;
             }
-            let _ = timeout_at(tick::after(Instant::now(), pause), self.wanted.notified()).await;
+            let due = async {
+                if is_current {
+                    // The wallet moves only towards bitcoind's tip. This returns at once while the two differ.
+                    bitcoind.tip_changed(wallet.1).await;
+                }
+                tick::next(pause).await;
+            };
+            tokio::select! {
+                () = due => {}
+                () = self.wanted.notified() => {}
+            }
         }
     }
 }
