@@ -81,6 +81,8 @@ pub struct Restore {
     kv: Arc<BufferedKv>,
     state: Mutex<State>,
     wanted: Notify,
+    /// Signals each change that [`Self::until`] may wait for.
+    alerts: watch::Sender<()>,
     /// The newest count that the signers have recorded in this term.
     reported: watch::Sender<u64>,
     /// After a long absence: the channels whose peers have not said yet how far they have come.
@@ -132,6 +134,7 @@ impl Restore {
             kv,
             state: Mutex::new(state),
             wanted: Notify::new(),
+            alerts: watch::Sender::new(()),
             reported: watch::Sender::new(0),
             unheard: watch::Sender::default(),
         }
@@ -140,6 +143,30 @@ impl Restore {
     /// Why the node is held, if it is.
     pub fn behind(&self) -> Option<String> {
         self.state().behind()
+    }
+
+    /// Waits until the node is held.
+    pub async fn until_held(&self) {
+        self.until(|| self.behind().is_some()).await;
+    }
+
+    /// Waits until the node is an old image, or has [awaited channels](Self::awaited_channels).
+    pub async fn until_in_doubt(&self) {
+        self.until(|| self.is_old_image() || !self.awaited_channels().is_empty()).await;
+    }
+
+    /// Waits until an operator has accepted a loss, however long ago. Before that, [`Self::loss_accepted_ms`] is `None`.
+    pub async fn until_any_loss(&self) {
+        self.until(|| self.kv.get(ACCEPTED_AT.0, ACCEPTED_AT.1).is_some()).await;
+    }
+
+    /// Looks again when a hold, a doubt or the listening begins, and when an operator accepts a loss.
+    async fn until(&self, has_happened: impl Fn() -> bool) {
+        let mut alerts = self.alerts.subscribe();
+        while !has_happened() {
+            // Cannot fail: we have the sender.
+            let _ = alerts.changed().await;
+        }
     }
 
     /// Fails while the node is held, or listens to its peers.
@@ -186,6 +213,7 @@ impl Restore {
         let now_ms = u64::try_from(since_epoch().as_millis()).unwrap_or(u64::MAX);
         self.kv.put(ACCEPTED_AT.0, ACCEPTED_AT.1, now_ms.to_be_bytes().to_vec());
         state.has_changed = true;
+        self.alerts.send_replace(());
         true
     }
 
@@ -224,7 +252,11 @@ fn indexes(progress: &Progress) -> [u32; 2] {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
+    use bitcoin::{Transaction, absolute::LockTime, transaction::Version};
     use holdfast_model::KvKey;
+    use tokio::time::timeout;
 
     use super::{Resumption::*, progress::COUNT, *};
 
@@ -292,6 +324,39 @@ mod tests {
         assert!(!restore.may_sign_sends().await);
         restore.reported(work(&restore).unwrap());
         assert!(restore.may_sign_sends().await);
+    }
+
+    /// Fails unless `wait` lasts until `change`, and no longer.
+    async fn assert_wakes(wait: impl Future<Output = ()>, change: impl FnOnce()) {
+        const LONG: Duration = Duration::from_secs(3600);
+        tokio::pin!(wait);
+        assert!(timeout(LONG, &mut wait).await.is_err(), "nothing has happened yet");
+        change();
+        timeout(LONG, wait).await.unwrap();
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn p6_each_proof_of_a_loss_and_its_acceptance_wake_the_loops_that_wait() {
+        let load = || Restore::load(empty(), Progress::default());
+        let proofs: [fn(&Restore); 3] = [
+            |restore| restore.note_stale(BUSY),
+            |restore| restore.saw_old_copies(OldCopies { serial: 1, held: false }),
+            |restore| {
+                restore.watch_payments_after(1);
+                let lock_time = LockTime::from_consensus(2);
+                let payment = Transaction { version: Version::TWO, lock_time, input: Vec::new(), output: Vec::new() };
+                restore.saw_unknown_payment(&payment);
+            },
+        ];
+        for prove in proofs {
+            let restore = load();
+            assert_wakes(restore.until_in_doubt(), || prove(&restore)).await;
+            let restore = load();
+            assert_wakes(restore.until_held(), || prove(&restore)).await;
+            assert_wakes(restore.until_any_loss(), || assert!(restore.accept(&CommitLock::for_test(), []))).await;
+        }
+        let restore = load();
+        assert_wakes(restore.until_in_doubt(), || restore.listen_for([IDLE].into())).await;
     }
 
     #[test]

@@ -93,6 +93,7 @@ impl Restore {
             Some(doubt) => {
                 state.channels.insert(channel, doubt);
                 self.kv.put(CHANNELS, &hex::encode(channel.0), doubt.name().into());
+                self.alerts.send_replace(());
             }
             None => {
                 state.channels.remove(&channel);

@@ -41,6 +41,7 @@ impl Restore {
             tracing::error!("database and guard are old copies: the node moves no money until an operator decides");
             state.old_image = Some(signers);
             self.note_undecided();
+            self.alerts.send_replace(());
         }
     }
 
@@ -104,6 +105,7 @@ impl Restore {
     /// Listens until the peers of these channels were heard.
     pub fn listen_for(&self, channels: BTreeSet<ChannelId>) {
         self.unheard.send_replace(channels);
+        self.alerts.send_replace(());
     }
 
     /// Call it after the peer's `channel_reestablish` was checked for a proof.

@@ -52,6 +52,7 @@ impl Restore {
         self.kv.put(PROOF.0, PROOF.1, txid.clone().into_bytes());
         self.note_undecided();
         self.state().unknown_payment = Some(txid);
+        self.alerts.send_replace(());
     }
 
     /// Whether such a payment holds the node, and the signers have no proof of their own.
