@@ -22,7 +22,8 @@ pub(super) async fn listen(node: Arc<LightningNode>) {
             let channels = restore.stop_listening().len();
             tracing::warn!(channels, "some peers have not answered since the node's long absence: no longer waiting");
         }
-        node.keys.set_awaits_peers(restore.is_listening());
+        let is_listening = restore.is_listening();
+        node.keys.set_awaits_peers(is_listening);
         // The dialer forgets a peer when LDK closes its last channel, as it does for an HTLC that has expired meanwhile.
         for id in restore.awaited_channels() {
             if let Some(peer) = block_in_place(|| peer_of_unspent(&node.monitors, id)) {
@@ -31,6 +32,10 @@ pub(super) async fn listen(node: Arc<LightningNode>) {
         }
         if restore.is_old_image() {
             block_in_place(|| suspend_idle_channels(&node));
+        }
+        // If the listening has ended during this pass, the next one must still tell the keys.
+        if !is_listening {
+            restore.until_in_doubt().await;
         }
         tick::next(POLL_INTERVAL).await;
     }
