@@ -84,9 +84,7 @@ impl Replica {
 
     /// Does the same for a hold that begins later, as when a peer proves that the whole node is an old copy. Never ends.
     pub(super) async fn grant_only_reading_once_held(self: Arc<Self>, node: Arc<LightningNode>) {
-        while node.restore().behind().is_none() {
-            tick::next(POLL_INTERVAL).await;
-        }
+        node.restore().until_held().await;
         self.grant_only_reading();
         self.store_roles(&node).await;
         std::future::pending().await
