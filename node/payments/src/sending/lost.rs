@@ -133,6 +133,7 @@ impl Sending {
     /// Keeps searching the chain. A search can take minutes, so the driver does not. Runs until dropped.
     pub async fn follow_chain_claims(&self) {
         loop {
+            self.restore.until_any_loss().await;
             sleep(SEARCH_INTERVAL).await;
             if let Err(error) = self.find_chain_claims().await {
                 tracing::debug!(%error, "cannot search the chain for lost payments");
