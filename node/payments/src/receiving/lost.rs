@@ -94,6 +94,10 @@ impl Receiving {
     /// Settles each possible claim when it gets its receipt, even if nobody looks it up. Runs until dropped.
     pub async fn follow_lost_claims(&self) {
         loop {
+            tokio::select! {
+                () = self.restore.until_any_loss() => {}
+                () = self.kv.until_any(CLAIMS, |_| true) => {}
+            }
             sleep(POLL_INTERVAL).await;
             let mut hashes: Vec<_> =
                 self.kv.names(CLAIMS).into_iter().filter_map(|it| <[u8; 32]>::from_hex(it).ok()).collect();
