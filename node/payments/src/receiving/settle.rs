@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::hashes::{Hash, sha256};
 use holdfast_commit::queue::CommitLock;
 use holdfast_model::{Direction, Effect, PaymentChange, PaymentKind, PaymentStatus};
+use holdfast_ops::tick;
 use holdfast_proto::{
     error::Error,
     node::{
@@ -21,10 +22,7 @@ use holdfast_requests::{
     quarantine::Suspect,
 };
 use lightning::types::payment::{PaymentHash, PaymentPreimage};
-use tokio::{
-    task::block_in_place,
-    time::{MissedTickBehavior, interval, timeout},
-};
+use tokio::{task::block_in_place, time::timeout};
 
 use super::{Receiving, holds::Verdict};
 use crate::expiry;
@@ -158,36 +156,39 @@ impl Receiving {
     /// Cancels held payments that were not settled in time, and payments whose payee sent no invoice or whose caller has
     /// gone, and lets invoices expire. Runs until dropped.
     pub async fn cancel_overdue(self: Arc<Self>) {
-        let mut look = interval(POLL_INTERVAL);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
-            look.tick().await;
-            // Lost commits may have settled what looks overdue.
-            if self.restore.may_be_behind() {
-                continue;
-            }
-            // Held payments have deadlines, so this must not wait for the database for long.
-            if self.expiry.is_ahead(unix_now())
-                && let Ok(Err(error)) = timeout(CORRECTED_WITHIN, self.correct_expiry()).await
-            {
-                tracing::debug!(%error, "cannot follow the corrected clock yet");
-            }
-            let height = self.manager.current_best_block().height;
-            let spared = self.possibly_claimed_holds(height).await;
-            block_in_place(|| {
-                self.calls.queue().with_state(|locked| {
-                    for payment_hash in self.holds.take_due(height, &spared) {
-                        tracing::warn!(%height, payment_hash = hex::encode(payment_hash), "cancelled a held payment: it was not settled in time");
-                        self.give_back(locked, payment_hash, FailureReason::HoldExpired);
-                    }
-                    self.holds.forget();
-                    // Only a repetition shows that lost commits have paid an invoice internally.
-                    if !self.quarantine.has_parked_claim() && !self.restore.is_undecided() {
-                        self.expiry.advance(locked, unix_now());
-                    }
-                });
-            });
+            self.cancel_due().await;
+            // Watches the wall clock, which expires invoices and may jump.
+            tick::next(POLL_INTERVAL).await;
         }
+    }
+
+    async fn cancel_due(&self) {
+        // Lost commits may have settled what looks overdue.
+        if self.restore.may_be_behind() {
+            return;
+        }
+        // Held payments have deadlines, so this must not wait for the database for long.
+        if self.expiry.is_ahead(unix_now())
+            && let Ok(Err(error)) = timeout(CORRECTED_WITHIN, self.correct_expiry()).await
+        {
+            tracing::debug!(%error, "cannot follow the corrected clock yet");
+        }
+        let height = self.manager.current_best_block().height;
+        let spared = self.possibly_claimed_holds(height).await;
+        block_in_place(|| {
+            self.calls.queue().with_state(|locked| {
+                for payment_hash in self.holds.take_due(height, &spared) {
+                    tracing::warn!(%height, payment_hash = hex::encode(payment_hash), "cancelled a held payment: it was not settled in time");
+                    self.give_back(locked, payment_hash, FailureReason::HoldExpired);
+                }
+                self.holds.forget();
+                // Only a repetition shows that lost commits have paid an invoice internally.
+                if !self.quarantine.has_parked_claim() && !self.restore.is_undecided() {
+                    self.expiry.advance(locked, unix_now());
+                }
+            });
+        });
     }
 
     async fn correct_expiry(&self) -> Result<(), Error> {
