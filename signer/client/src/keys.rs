@@ -159,7 +159,14 @@ impl RemoteKeys {
     /// paused signing, has to repair the guard, or may allow the payment. `ChannelManager::signer_unblocked` repeats
     /// such calls.
     pub fn take_deferred(&self) -> bool {
-        self.0.session.deferred.swap(false, Ordering::Relaxed)
+        self.0.session.deferred.send_replace(false)
+    }
+
+    /// Waits until [`Self::take_deferred`] would return true.
+    pub async fn until_deferred(&self) {
+        let mut deferred = self.0.session.deferred.subscribe();
+        // Cannot fail: the session has the sender.
+        let _ = deferred.wait_for(|is_deferred| *is_deferred).await;
     }
 
     /// Sets whether LDK has seen blocks that the signer has not. Until the signer has them, it defers payments instead

@@ -18,7 +18,10 @@ use holdfast_proto::{
     signer::v1,
     tls::Credentials,
 };
-use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::{
+    runtime::{Handle, RuntimeFlavor},
+    sync::watch,
+};
 use tracing::Span;
 
 use crate::{grpc::Grpc, metrics::Metrics, signed::Signed, transport::Transport};
@@ -95,7 +98,7 @@ pub(crate) struct Session {
     pub(crate) metrics: Metrics,
     pub(crate) signed: Signed,
     /// LDK got an `Err` for a call that may succeed later.
-    pub(crate) deferred: AtomicBool,
+    pub(crate) deferred: watch::Sender<bool>,
     pub(crate) blocks_pending: AtomicBool,
     pub(crate) awaits_peers: AtomicBool,
 }
@@ -170,7 +173,7 @@ impl Session {
     /// Lets LDK repeat a call in `signer_unblocked`.
     pub(crate) fn defer(&self, call: &'static str, why: impl fmt::Display) -> Refused {
         tracing::debug!(call, %why, "deferred");
-        self.deferred.store(true, Ordering::Relaxed);
+        self.deferred.send_replace(true);
         Refused
     }
 

@@ -269,9 +269,19 @@ async fn repeat_deferred(node: Arc<LightningNode>) {
     const SELDOM: Duration = Duration::from_secs(30);
     let (mut paused, mut wait) = (node.calls.watch_pause(), SOON);
     loop {
-        let due = if wait == SOON { tick::after(Instant::now(), SOON) } else { Instant::now() + wait };
+        let due = async {
+            if wait == SOON {
+                node.keys.until_deferred().await;
+                tick::next(SOON).await;
+            } else {
+                sleep(wait).await;
+            }
+        };
         // The end of a pause interrupts the wait.
-        let _ = tokio::time::timeout_at(due, paused.changed()).await;
+        tokio::select! {
+            () = due => {}
+            _ = paused.changed() => {}
+        }
         if paused.borrow_and_update().is_some() || !node.keys.take_deferred() {
             wait = SOON;
             continue;

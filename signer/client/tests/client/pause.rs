@@ -1,5 +1,10 @@
 //! An operator pauses signing, or does not allow a payment, while a plain LDK node has a channel.
 
+use std::{
+    pin::pin,
+    task::{Context, Waker},
+};
+
 use holdfast_signer_client::RemoteKeys;
 use lightning::sign::KeysManager;
 use prometheus_client::{encoding::text, registry::Registry};
@@ -23,6 +28,9 @@ fn payments_wait_for_the_end_of_a_pause() {
     let mut pair = open(&keys);
     let (a, b) = (pair.a.id(), pair.b.id());
     assert!(!keys.take_deferred());
+    let mut deferred = pin!(keys.until_deferred());
+    let mut context = Context::from_waker(Waker::noop());
+    assert!(deferred.as_mut().poll(&mut context).is_pending());
     signer.pause(true);
     assert_eq!(keys.paused_by().unwrap().as_deref(), Some("alice"));
     pair.b.pay(a, 1_000_000);
@@ -30,6 +38,7 @@ fn payments_wait_for_the_end_of_a_pause() {
     // LDK would wait under its locks if a call did.
     pair.settle();
     assert_eq!((pair.a.seen.sent, pair.b.seen.sent), (0, 0));
+    assert!(deferred.poll(&mut context).is_ready());
     assert!(keys.take_deferred());
     assert!(!keys.take_deferred(), "reported once");
     pair.a.manager.signer_unblocked(None);
