@@ -5,12 +5,14 @@ use std::{sync::Arc, time::Duration};
 
 use bitcoin::{Block, WScriptHash, hashes::Hash};
 use holdfast_chain::Bitcoind;
+use holdfast_ops::tick;
 use holdfast_proto::front::v1;
 use lightning_block_sync::{BlockData, BlockSource};
 use tokio::{task::block_in_place, time::sleep};
 
 use super::intake::{Intake, SPLICE_DELAY};
 
+/// The blocks that come within this time get one look.
 const LOOK: Duration = Duration::from_secs(10);
 /// A new leader reconnects to its peers before it reads old blocks.
 const PEERS_FIRST: Duration = Duration::from_secs(3);
@@ -52,7 +54,10 @@ pub async fn remove(bitcoind: Arc<Bitcoind>, intake: Arc<Intake>) {
                 *next += 1;
             }
         }
-        sleep(LOOK).await;
+        if let Some(next) = next {
+            bitcoind.reaches(next).await;
+        }
+        tick::next(LOOK).await;
     }
 }
 
