@@ -309,9 +309,10 @@ fn learn_channels(node: &LightningNode) {
 }
 
 async fn measure_slots(node: Arc<LightningNode>) {
+    const EVERY: Duration = Duration::from_secs(5);
+    // Not at once, because the first look encodes the manager, and a takeover must be fast.
+    sleep(EVERY).await;
     loop {
-        // Not at once, because the first look encodes the manager, and a takeover must be fast.
-        sleep(Duration::from_secs(5)).await;
         let usage = block_in_place(|| node.slot_usage());
         let outbound = usage.iter().filter(|usage| usage.direction == "outbound");
         node.payments
@@ -323,6 +324,7 @@ async fn measure_slots(node: Arc<LightningNode>) {
             let ratios = usage.iter().filter(|usage| usage.direction == direction).map(|usage| usage.ratio());
             node.payments.sending.accepted.metrics.slots_used(direction, ratios.fold(0.0, f64::max));
         }
+        tick::next(EVERY).await;
     }
 }
 
