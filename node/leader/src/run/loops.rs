@@ -330,10 +330,9 @@ async fn measure_slots(node: Arc<LightningNode>) {
 
 async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, bitcoind: Arc<Bitcoind>, mut saver: Saver) {
     const PRUNE: Duration = Duration::from_secs(3600);
-    let mut tick = tokio::time::interval(Duration::from_secs(5));
+    const EVERY: Duration = Duration::from_secs(5);
     let mut next_prune = Instant::now() + Duration::from_secs(60);
     loop {
-        tick.tick().await;
         if Instant::now() >= next_prune
             && let Some(tip_time) = bitcoind.tip_time()
         {
@@ -343,8 +342,10 @@ async fn keep_gossip(router: Arc<Router>, intake: Arc<Intake>, bitcoind: Arc<Bit
             let took = began.elapsed();
             tracing::info!(?took, "pruned the network graph");
         }
-        block_in_place(|| intake.exclusively(|| router.renew_map(2 * tick.period())));
+        block_in_place(|| intake.exclusively(|| router.renew_map(2 * EVERY)));
         block_in_place(|| router.pathfinder().prune(unix_now()));
         saver.save(|| intake.exclusively(|| router.graph.encode()), || router.pathfinder().memory.encode()).await;
+        // The map, the pathfinder's memory and the caches all age with the clock.
+        tick::next(EVERY).await;
     }
 }
