@@ -3,12 +3,10 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use hex::FromHex;
+use holdfast_ops::tick;
 use lightning::ln::types::ChannelId;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::{
-    task::block_in_place,
-    time::{Instant, sleep},
-};
+use tokio::{task::block_in_place, time::Instant};
 
 use super::Channels;
 
@@ -38,7 +36,7 @@ impl Channels {
     pub async fn measure_uptimes(self: Arc<Self>) {
         let mut last = Instant::now();
         loop {
-            sleep(EVERY).await;
+            tick::next(EVERY).await;
             let channels = block_in_place(|| self.manager.list_channels());
             let passed = std::mem::replace(&mut last, Instant::now()).elapsed();
             let mut known = self.uptimes.lock();
