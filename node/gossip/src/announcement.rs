@@ -3,6 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use holdfast_hub::Graph as _;
+use holdfast_ops::tick;
 use holdfast_requests::clock::since_epoch;
 use holdfast_signer_client::RemoteKeys;
 use holdfast_wire::gossip::Gossip;
@@ -45,7 +46,7 @@ impl Announcer {
         loop {
             // Nodes ignore the announcement of a node without a public channel.
             while !graph::knows(&self.graph.read_only(), &self.keys.node_id()) {
-                sleep(LOOK).await;
+                tick::next(LOOK).await;
             }
             block_in_place(|| self.announce());
             sleep(std::mem::replace(&mut pause, AGAIN)).await;
