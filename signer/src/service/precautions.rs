@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use bitcoin::Network;
 use holdfast_ops::{outage::Outage, tick};
 use holdfast_proto::{closing::FIRST_RESERVE_SAT, error::Error};
-use tokio::task;
+use tokio::{task, time};
 
 use super::signer::SignerCore;
 use crate::{
@@ -18,20 +18,41 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The note of an awaited reserve expires by the clock, so it needs renewing even if nothing else happens.
+const LONGEST_REST: Duration = Duration::from_secs(60);
+
+/// What has to happen before there is more to note.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pending {
+    /// The guard has lost commits, and records nothing until it has recovered.
+    Recovery,
+    /// Another process reports the backup in a file, so only a poll notices it.
+    Backup,
+    Reserve,
+}
 
 /// Returns once there is nothing left to note.
 pub async fn follow_precautions(core: Arc<SignerCore>) {
     let outage = Outage::default();
+    let mut commits = core.guard.commits();
     loop {
-        let core = Arc::clone(&core);
-        match task::spawn_blocking(move || core.note_precautions()).await {
-            Ok(Ok(true)) | Err(_) => return,
-            Ok(Err(error)) if outage.failed() => {
+        let noting = Arc::clone(&core);
+        let Ok(pending) = task::spawn_blocking(move || noting.note_precautions()).await else { return };
+        match &pending {
+            Ok(None) => return,
+            Err(error) if outage.failed() => {
                 tracing::warn!(%error, "cannot note the seed's backup or the watchtower reserve yet");
             }
-            Ok(_) => {}
+            _ => {}
         }
         tick::next(POLL_INTERVAL).await;
+        if matches!(pending, Ok(Some(Pending::Reserve))) {
+            tokio::select! {
+                () = core.reserve_counted.notified() => {}
+                _ = commits.changed() => {}
+                () = time::sleep(LONGEST_REST) => {}
+            }
+        }
     }
 }
 
@@ -45,17 +66,25 @@ impl SignerCore {
         (self.awaits_reserve() || another_awaits()) && self.guard.channel_count() == 0
     }
 
-    /// Returns whether the node has taken all precautions.
-    pub(super) fn note_precautions(&self) -> Result<bool, Error> {
-        // A guard that has lost commits records nothing.
+    /// Publishes the amount that the watchtower has found in its reserve.
+    pub(super) fn report_reserve(&self, sat: i64) {
+        self.metrics.watch.reserve.set(sat);
+        self.reserve_counted.notify_one();
+    }
+
+    /// Returns `None` if the node has taken all precautions.
+    fn note_precautions(&self) -> Result<Option<Pending>, Error> {
         if self.guard.impairment().is_some() {
-            return Ok(false);
+            return Ok(Some(Pending::Recovery));
         }
         self.note_backup()?;
         if self.awaits_reserve() {
             self.note_reserve()?;
         }
-        Ok(!self.seed_lacks_backup() && !self.awaits_reserve())
+        if self.seed_lacks_backup() {
+            return Ok(Some(Pending::Backup));
+        }
+        Ok(self.awaits_reserve().then_some(Pending::Reserve))
     }
 
     fn note_backup(&self) -> Result<(), Error> {
@@ -125,12 +154,28 @@ mod tests {
 
         let core = start(true);
         for (sat, lacks) in [(0, true), (299_999, true), (300_000, false), (0, false)] {
-            core.metrics.watch.reserve.set(sat);
-            assert_eq!((core.note_precautions(), core.reserve_lacks_funds()), (Ok(!lacks), lacks), "{sat}");
+            core.report_reserve(sat);
+            let pending = lacks.then_some(Pending::Reserve);
+            assert_eq!((core.note_precautions(), core.reserve_lacks_funds()), (Ok(pending), lacks), "{sat}");
         }
         drop(core);
         // For minutes after a start, the signer does not know its reserve.
         assert!(!start(true).reserve_lacks_funds());
         assert!(!start(false).reserve_lacks_funds());
+    }
+
+    #[tokio::test]
+    async fn the_watchtowers_count_ends_the_wait_for_the_reserve() {
+        let custody = Arc::new(SeedOnly::new("file", &[1; 32].into()).unwrap());
+        let store: Arc<dyn GuardStore> = Arc::new(EmbeddedStore::in_memory().unwrap());
+        // On regtest, the task commits nothing while it waits, so only the count can wake it.
+        let core = SignerCore::new(custody, Network::Regtest, store, RulesConfig::default());
+        let core = Arc::new(core.unwrap().with_watchtower(true));
+        let mut following = tokio::spawn(follow_precautions(Arc::clone(&core)));
+        assert!(time::timeout(2 * POLL_INTERVAL, &mut following).await.is_err());
+
+        core.report_reserve(300_000);
+        time::timeout(LONGEST_REST / 2, following).await.unwrap().unwrap();
+        assert!(!core.reserve_lacks_funds());
     }
 }

@@ -12,7 +12,7 @@ use holdfast_ops::outage::Outage;
 use holdfast_proto::{error::Error, identity::Identity, lightning::ChannelRef, signer::v1, tls::Credentials};
 use lightning::ln::chan_utils::ChannelTransactionParameters;
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{
     channels::{Channel, Channels},
@@ -78,6 +78,8 @@ pub struct SignerCore {
     pub(super) defence: OnceLock<Rehearsal>,
     pub(super) wake_watchtower: OnceLock<Weak<SyncSender<()>>>,
     pub(super) has_watchtower: bool,
+    /// Wakes the task that notes the precautions when the watchtower has counted its reserve.
+    pub(super) reserve_counted: Notify,
     channels: Channels,
     leader: Mutex<Heard>,
     /// Keyed by the name of the call, so that the log reports each kind of failure once in a while.
@@ -134,6 +136,7 @@ impl SignerCore {
             defence: OnceLock::new(),
             wake_watchtower: OnceLock::new(),
             has_watchtower: false,
+            reserve_counted: Notify::new(),
             channels: Channels::default(),
             leader: Mutex::default(),
             outages: Mutex::default(),

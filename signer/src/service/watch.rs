@@ -269,7 +269,7 @@ impl Watchtower {
         let feerate = rescue::estimate(&self.bitcoind, core.network, &core.rules)?;
         let outlook = rescue.look(&mut self.chain, feerate)?;
         let sat = |amount: Amount| i64::try_from(amount.to_sat()).unwrap_or(i64::MAX);
-        metrics.watch.reserve.set(sat(outlook.reserve.iter().map(|(_, coin)| coin.value).sum()));
+        core.report_reserve(sat(outlook.reserve.iter().map(|(_, coin)| coin.value).sum()));
         metrics.watch.has_searched.store(self.chain.reserve.is_complete(), Ordering::Relaxed);
         metrics.watch.reserve_needed.set(sat(outlook.reserve_needed));
 
