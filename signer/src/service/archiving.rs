@@ -9,6 +9,7 @@ use tracing::{info, warn};
 
 use super::signer::SignerCore;
 
+/// Records also become due by the clock, and each round searches only one group of them, so this is a timer.
 const PAUSE: Duration = Duration::from_secs(2);
 const AFTER_FAILURE: Duration = Duration::from_secs(30);
 
