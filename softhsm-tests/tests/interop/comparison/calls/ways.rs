@@ -13,7 +13,7 @@ use holdfast_proto::{
 };
 use holdfast_softhsm_tests::{Scene, rest::Rest};
 use hyper::body::Bytes;
-use tokio::time::timeout;
+use tokio::{process::Command, time::timeout};
 use tonic::{Request, client, transport::Channel};
 
 use super::{
@@ -90,7 +90,7 @@ impl<'a> Clients<'a> {
         let lnd = || call.lnd.as_ref().context("LND's API lacks the call");
         let timed = async {
             match way {
-                Way::Command => self.command(&native()?.command, &native()?.rest.check),
+                Way::Command => self.command(&native()?.command, &native()?.rest.check).await,
                 Way::LeaderGrpc => grpc(&self.leader, None, &native()?.grpc).await,
                 Way::GatewayGrpc => grpc(&self.gateway, Some(&self.macaroon), &native()?.grpc).await,
                 Way::Rest => http(self.ours, &native()?.rest).await,
@@ -101,10 +101,11 @@ impl<'a> Clients<'a> {
         timeout(SOON, timed).await.context("no answer")?
     }
 
-    fn command(&self, line: &str, check: &Check) -> Result<Duration> {
-        let arguments: Vec<_> = line.split(' ').collect();
+    async fn command(&self, line: &str, check: &Check) -> Result<Duration> {
+        let mut command = Command::from(self.scene.holdfast(&["--json", "--timeout", "60s"]));
+        command.args(line.split(' ')).kill_on_drop(true);
         let began = Instant::now();
-        let output = self.scene.cli(&arguments);
+        let output = command.output().await?;
         let time = began.elapsed();
         ensure!(output.status.success(), "{}: {}", output.status, String::from_utf8_lossy(&output.stderr));
         check.verify(&first(&output.stdout[..])?)?;
