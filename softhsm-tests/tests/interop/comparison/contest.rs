@@ -165,8 +165,14 @@ pub async fn fill(funder: &Rest, node: &Rest) -> Result<()> {
 
 /// Like [`pay_with`], for a payment that only prepares a run. After a failure, it tries again with a new invoice.
 pub async fn until_paid(what: &str, from: &Rest, to: &Rest, amount_msat: u64, request: &Value) -> Result<()> {
-    let is_paid =
-        async || pay_with(from, to, amount_msat, request.clone()).await.map(|_| Probe::Ready(())).map_err(unanswered);
+    let is_paid = async || {
+        let paid = pay_with(from, to, amount_msat, request.clone()).await;
+        if paid.is_err() {
+            // LND would avoid the route for an hour. Our gateway refuses this call, because it needs the role `admin`.
+            let _ = from.call("POST /v2/router/mc/reset", json!({})).await;
+        }
+        paid.map(|_| Probe::Ready(())).map_err(unanswered)
+    };
     wait_for(what, SOON, is_paid).await
 }
 
