@@ -17,6 +17,7 @@ use crate::{
 
 /// Payments in flight while a node ages. Forwards may take only a part of a channel's slots.
 const WORKERS: usize = 16;
+const WATCHTOWER_RESERVE: Amount = Amount::from_sat(5_000_000);
 const DEPOSIT: Amount = Amount::from_sat(100_000);
 /// The deposits form a chain in the mempool, whose length bitcoind limits.
 const DEPOSITS_PER_BLOCK: u32 = 20;
@@ -46,9 +47,13 @@ pub struct Nodes<'a> {
 }
 
 impl<'a> Nodes<'a> {
-    /// Funds LND's wallet, opens the channel between the two, and makes the withdrawal that the table looks up.
+    /// Takes the precautions of a node in production, funds LND's wallet, opens the channel between the two, and makes the
+    /// withdrawal that the table looks up.
     pub async fn connect(build: &'a Build, lnd_peer: &'a dyn Peer) -> Result<Self> {
         let stage = &build.stage;
+        // Until it has both, the signer keeps looking for them, which would count as idle cost.
+        stage.signer().run(&["backup", "--kept-elsewhere"])?;
+        stage.fill_reserve(WATCHTOWER_RESERVE).await?;
         let ours = Node::holdfast(build).await?;
         let lnd = Node::lnd("LND", stage, lnd_peer, None).await?;
         let coins = vec![coin(&lnd_peer.new_address()?, Amount::from_sat(5_000_000))?; 6];
