@@ -86,6 +86,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     // For gRPC reflection. The gateway makes its OpenAPI document from the comments.
     descriptors.file.retain(|file| file.package() != "holdfast.signer.v1");
     fs::write(out.join("node.bin"), descriptors.encode_to_vec())?;
+    descriptors.file.iter_mut().for_each(|file| file.source_code_info = None);
+    fs::write(out.join("node-bare.bin"), descriptors.encode_to_vec())?;
     Ok(())
 }
 

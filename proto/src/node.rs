@@ -26,6 +26,8 @@ impl v1::PayInvoiceRequest {
 
 /// The compiled contract, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/node.bin"));
+/// The same without its comments, which are most of the work of parsing it.
+pub const BARE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/node-bare.bin"));
 
 /// The calls that gateways serve, each with its option `rest` in node.proto.
 pub const ROUTES: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/routes.rs"));

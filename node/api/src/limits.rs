@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use holdfast_proto::{
     error::Error,
-    node::{FILE_DESCRIPTOR_SET, must_be_short},
+    node::{BARE_DESCRIPTOR_SET, must_be_short},
 };
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, ReflectMessage, Value};
@@ -96,7 +96,7 @@ fn described(method: &str) -> Option<&'static MethodDescriptor> {
 
 static METHODS: LazyLock<Vec<MethodDescriptor>> = LazyLock::new(|| {
     // Cannot fail: they are compiled in, and every test that calls the API parses them.
-    let contract = DescriptorPool::decode(FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid");
+    let contract = DescriptorPool::decode(BARE_DESCRIPTOR_SET).expect("the compiled descriptors are valid");
     contract.services().flat_map(|service| service.methods().collect::<Vec<_>>()).collect()
 });
 

@@ -23,7 +23,7 @@ use time::{
 
 static CONTRACT: LazyLock<DescriptorPool> = LazyLock::new(|| {
     // Cannot fail: they are compiled in, and every test that prints an answer parses them.
-    DescriptorPool::decode(node::FILE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
+    DescriptorPool::decode(node::BARE_DESCRIPTOR_SET).expect("the compiled descriptors are valid")
 });
 
 pub fn json<M: Name>(message: &M) -> Value {
