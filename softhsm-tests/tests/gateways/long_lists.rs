@@ -50,6 +50,15 @@ async fn forwards_are_paged_from_the_oldest_and_expired_invoices_are_not_pending
         assert_eq!(number(&page["last_offset_index"]) as usize, offset + fees.len());
         assert_eq!((fees, calls("ListForwards").await? - before), (Vec::from_iter(expected), pages), "{request}");
     }
+    let older = "SET session_replication_role = replica;
+        INSERT INTO holdfast.forwards (event_id, incoming_channel, outgoing_channel, amount_msat, fee_msat, at)
+        SELECT sha256(int4send(-days)), sha256('a'), sha256('b'), 1000, days * 1000000, now() - make_interval(days => days)
+        FROM unnest(ARRAY[3, 20, 40]) AS days";
+    scene.postgres().administer(older).await?;
+    let report = rest.get("/v1/fees").await?;
+    assert_eq!(["day_fee_sum", "week_fee_sum", "month_fee_sum"].map(|sum| number(&report[sum])), [3126, 6126, 26126]);
+    let sums = rest.get("/holdfast/v1/forwards?include_totals=true&omit_forwards=true").await?;
+    assert_eq!((&sums["forwards"], number(&sums["totals"]["forward_count"])), (&json!([]), 2500));
 
     // More of them expire than fit a page.
     let mut indexes = Vec::new();

@@ -26,7 +26,8 @@ pub async fn fee_report(call: Call, _: lnrpc::FeeReportRequest) -> Result<lnrpc:
     let call = &call;
     let sum = |days: u64| async move {
         let since = timestamp(now_s.saturating_sub(days * DAY_S));
-        let request = v1::ListForwardsRequest { page_size: 1, since, include_totals: true, ..Default::default() };
+        let request =
+            v1::ListForwardsRequest { since, include_totals: true, omit_forwards: true, ..Default::default() };
         let totals = ask!(call, list_forwards, request).await?.totals;
         Ok::<u64, Status>(unsigned(totals.unwrap_or_default().fee_msat / 1000))
     };
