@@ -30,7 +30,8 @@ use crate::stage::setting;
 #[ignore = "a benchmark: run `make bench ONLY=calls`"]
 async fn beside_lnd() -> Result<()> {
     let rounds = setting("HOLDFAST_ROUNDS", 41)?;
-    let idle = Duration::from_secs(setting("HOLDFAST_IDLE", 60)?.into());
+    // This often, the signer decrypts its seed as a test. A shorter period would have all of that cost, or none.
+    let idle = Duration::from_secs(setting("HOLDFAST_IDLE", 200)?.into());
     let aged = History::new(setting("HOLDFAST_COUNT", 1000)?, setting("HOLDFAST_DEPOSITS", 200)?)?;
 
     let (stage, gateway) = contest::start(Programs::find()?).await?;
@@ -123,7 +124,7 @@ fn print_row(name: &str, cells: &[Cell; Way::ALL.len()]) {
 
 async fn print_idle_cost(nodes: &Nodes<'_>, period: Duration) -> Result<()> {
     // The work that the last payments and blocks have left ends first.
-    sleep(period / 3).await;
+    sleep((period / 3).min(Duration::from_secs(20))).await;
     let ((programs, postgres), (lnd, _)) =
         tokio::try_join!(nodes.ours.measured.ms_a_second(period), nodes.lnd.measured.ms_a_second(period))?;
     let ours = programs.iter().sum::<f64>() + postgres;
