@@ -418,7 +418,8 @@ pub async fn forwards(
     };
     // With `since`, the totals cover all that a page could list.
     let is_empty = since_ms.is_some() && totals.as_ref().is_some_and(|sum| sum.forward_count == 0);
-    let rows = if is_empty || request.omit_forwards { Vec::new() } else { reader.forwards(limit, before, filter).await? };
+    let rows =
+        if is_empty || request.omit_forwards { Vec::new() } else { reader.forwards(limit, before, filter).await? };
     let forwards = rows.into_iter().map(forward_message).collect();
     Ok(v1::ListForwardsResponse { forwards, totals, oldest_first: from_oldest.is_some(), ..Default::default() })
 }
